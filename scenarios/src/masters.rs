@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairn_core::config::{ClientConfig, MasterConfig};
-use cairn_core::id::{Address, FileId};
+use cairn_core::id::Address;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, segment_index};
 use cairn_core::message::{ClusterStatus, MasterRequest};
@@ -117,7 +117,7 @@ pub(crate) async fn finish_restore(cluster: Cluster) {
 pub(crate) fn remaining_restore_steps(cluster: &Cluster) -> Vec<MasterRequest> {
     let requests = |leader: &Master| {
         let catalog = leader.catalog();
-        catalog.tails_after(FileId(0)).find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
+        catalog.open_tails().find(|(_, tail)| catalog.predates_accepted_backup(*tail))?;
         let lost = catalog
             .places()
             .filter(|(id, location)| cluster.is_lost(&location.address.0) && !catalog.is_draining(*id));

@@ -9,6 +9,7 @@ use cairn_common::text::escaped;
 use cairn_core::id::FileId;
 use cairn_core::master::catalog::{Catalog, as_root};
 use cairn_core::message::{FileKind, FileStatus};
+use cairn_core::page::EntryPage;
 use serde_json::{Value, json};
 
 const ROOT: FileId = FileId(1);
@@ -19,7 +20,8 @@ pub(super) fn print_entries(out: &mut impl Write, catalog: &Catalog, is_json: bo
     while let Some((directory, id)) = pending.pop() {
         let mut after = None;
         loop {
-            let (page, has_more) = catalog.children_after(id, after.as_deref(), PAGE);
+            let EntryPage { entries: page, more: has_more } =
+                catalog.children_after(id, after.as_deref(), PAGE);
             for status in &page {
                 let path = format!("{directory}/{}", status.path);
                 if is_json {

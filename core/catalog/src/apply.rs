@@ -15,6 +15,9 @@ use super::mounts::NO_TRASH_ENTRY;
 use super::xattrs::SetXattr;
 use super::{Applied, Catalog, Event};
 use crate::command::{Change, Command};
+use crate::drain::DrainState;
+use crate::reclaim::Disposal;
+use crate::snapshots::TakenBy;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
@@ -84,7 +87,7 @@ impl Catalog {
         self.check_quotas(change, &plan)?;
         // With this number of replicas, the comparison also shows whether the default class has started or
         // ceased to apply.
-        let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).0;
+        let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).class;
         let moved = self.moved_by(&plan).map(|node| (node, class_of(self, node)));
         let restricted = self.restricted_by(&plan);
         // Classes do not apply in the trash, so a restored file may have missed a change.
@@ -193,9 +196,12 @@ impl Catalog {
             Plan::SetClass(id, keeping, age) => self.commit_set_class(id, keeping, age, events),
             Plan::BeginStripe(stripe) => self.commit_begin_stripe(stripe),
             Plan::SealStripe(stripe, crcs) => self.commit_seal_stripe(stripe, crcs, events),
-            Plan::EndStripe(stripe) => self.end_stripe(stripe, false, events),
+            Plan::EndStripe(stripe) => self.end_stripe(stripe, Disposal::AfterQuarantine, events),
             Plan::DissolveStripe(stripe) => self.commit_dissolve_stripe(stripe, events),
-            Plan::Snapshot(id, name, by_schedule) => drop(self.commit_snapshot(id, name, by_schedule, at)),
+            Plan::Snapshot(id, name, by_schedule) => {
+                let taken_by = if by_schedule { TakenBy::Schedule } else { TakenBy::Request };
+                self.commit_snapshot(id, name, taken_by, at);
+            }
             Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
             Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
             Plan::RestoreSnapshot(plan) => self.commit_restore_snapshot(plan, at, events),
@@ -272,7 +278,10 @@ impl Catalog {
             Plan::CompleteUpload(plan) => return self.commit_complete(plan, at, events),
             Plan::AbandonUpload(upload) => self.commit_abandon(upload, events),
             Plan::Reclaim { entry, budget } => self.commit_reclaim(entry, budget, events),
-            Plan::Drain(server, draining) => self.commit_drain(server, draining, events),
+            Plan::Drain(server, draining) => {
+                let state = if draining { DrainState::Draining } else { DrainState::InService };
+                self.commit_drain(server, state, events)
+            }
             Plan::SetServer(server, location) => self.commit_set_server(server, location),
             Plan::BeginPack(identity, options) => {
                 return self.commit_begin_pack(identity, options, at, events);
@@ -295,7 +304,7 @@ impl Catalog {
             Plan::Unlink(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),
             Plan::ForgetServer(server) => {
                 self.places.remove(&server);
-                self.commit_drain(server, false, events);
+                self.commit_drain(server, DrainState::InService, events);
             }
         }
         MasterReply::Done

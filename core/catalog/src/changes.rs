@@ -11,6 +11,7 @@ use super::names::node::{Directory, Kind, Node};
 use super::names::path::Path;
 use super::names::permission::{self, EXECUTE, WRITE};
 use super::names::trash::{Deleted, NEVER};
+use crate::classes::inherit::Mover;
 use crate::command::Change;
 use crate::names::namespace::journal::NodeChange;
 use cairn_core_types::access::acl::NodeKind;
@@ -32,6 +33,19 @@ const MAX_TOUCHED_NODES: usize = 200_000;
 const SETGID_BIT: u16 = 0o2000;
 /// The mode bits that a directory's owner needs to create subdirectories in it.
 const OWNER_WRITE_EXECUTE: u16 = 0o300;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MissingParents {
+    Create,
+    Fail,
+}
+
+/// Whether a delete may remove a directory that is not empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeleteScope {
+    Tree,
+    Entry,
+}
 
 /// A chain of directories to create, each inside the previous one.
 pub(crate) struct Mkdir<'a> {
@@ -122,7 +136,7 @@ impl Catalog {
         &self,
         identity: &'a Identity,
         path: &'a str,
-        parents: bool,
+        missing_parents: MissingParents,
         mode: u16,
     ) -> Result<Plan<'a>, MasterError> {
         self.check_creation_mode(mode)?;
@@ -131,10 +145,12 @@ impl Catalog {
         let directory = self.namespace.node(parent).filter(|node| node.directory().is_some());
         let names = path.parts()[depth..].to_vec();
         match (&directory, names.len()) {
-            (Some(_), 0) if parents => return Ok(Plan::Reply(MasterReply::Done)),
+            (Some(_), 0) if missing_parents == MissingParents::Create => {
+                return Ok(Plan::Reply(MasterReply::Done));
+            }
             (_, 0) => return Err(MasterError::AlreadyExists(path.text().into())),
             (_, 1) => {}
-            _ if parents => {}
+            _ if missing_parents == MissingParents::Create => {}
             _ => return Err(MasterError::NotFound(path.prefix(depth + 1).into())),
         }
         let parent_path = path.prefix(depth);
@@ -349,7 +365,9 @@ impl Catalog {
             self.namespace.touch(self.namespace.link_target(plan.node), at);
         }
         if let Some(Discard { node, by, .. }) = plan.replaced {
-            self.inherit_class_from(node, plan.node, self.may_set_class(&by.user, plan.node));
+            let mover =
+                if self.may_set_class(&by.user, plan.node) { Mover::OwnerOrRoot } else { Mover::OtherUser };
+            self.inherit_class_from(node, plan.node, mover);
         }
         replaced
     }
@@ -372,13 +390,13 @@ impl Catalog {
         &self,
         identity: &'a Identity,
         path: &str,
-        recursive: bool,
+        scope: DeleteScope,
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
         let path = Path::parse(path)?;
         let (id, node) = self.removable(identity, &path)?;
         self.check_without_snapshots(identity, id, &node, path.text())?;
-        self.check_entries_removable(identity, id, path.text(), recursive)?;
+        self.check_entries_removable(identity, id, path.text(), scope == DeleteScope::Tree)?;
         Ok(Plan::Delete(Discard::new(id, path.text(), identity, undelete_ms)))
     }
 

@@ -5,7 +5,7 @@
 //! The scan's records name only the files and shared chunks; the catalog derives their targets.
 
 mod floors;
-mod inherit;
+pub(super) mod inherit;
 pub(super) mod packing;
 mod resolve;
 pub(super) mod targets;
@@ -25,6 +25,7 @@ use super::names::node::Kind;
 use super::names::path::Path;
 
 use super::{Catalog, Event};
+use crate::classes::resolve::ResolvedClass;
 use crate::tree::Tree;
 use crate::tree::number::key;
 use cairn_core_types::config::MAX_REPLICATION;
@@ -105,7 +106,7 @@ const ERASURE_CODE_EQUIVALENT_REPLICAS: u8 = 3;
 /// Returns the target for a chunk that a snapshot may contain, when its files require `required`. The result
 /// is never less safe than the current target `current`.
 pub fn target_if_in_snapshot(required: ClassSetting, current: ClassSetting) -> ClassSetting {
-    let target = max_keeping(required, current);
+    let target = max_setting(required, current);
     let is_as_safe =
         target.class == StorageClass::Standard && target.replicas <= ERASURE_CODE_EQUIVALENT_REPLICAS;
     if required.class == StorageClass::Cold && is_as_safe {
@@ -116,7 +117,7 @@ pub fn target_if_in_snapshot(required: ClassSetting, current: ClassSetting) -> C
 }
 
 /// Returns the higher class and the higher replica count of the two.
-fn max_keeping(a: ClassSetting, b: ClassSetting) -> ClassSetting {
+fn max_setting(a: ClassSetting, b: ClassSetting) -> ClassSetting {
     ClassSetting { class: a.class.max(b.class), replicas: a.replicas.max(b.replicas) }
 }
 
@@ -170,7 +171,7 @@ impl Catalog {
         if self.classes.is_empty() {
             return None;
         }
-        self.resolve_class(self.directory_for(path)?, replicas).0.map(|(_, keeping)| keeping)
+        self.resolve_class(self.directory_for(path)?, replicas).class.map(|(_, keeping)| keeping)
     }
 
     /// Returns the class of a new file at `path`, if one applies.
@@ -192,22 +193,26 @@ impl Catalog {
 
     /// Like [`Catalog::options_at`], for a new file in `directory`.
     pub(super) fn options_in(&self, directory: FileId, options: StorageOptions) -> StorageOptions {
-        let (class, _) = self.resolve_class(directory, options.replication);
+        let class = self.resolve_class(directory, options.replication).class;
         class.map_or(options, |(_, keeping)| options_under_class(options, keeping))
     }
 
     /// Returns the class of an existing file.
     pub fn class_of(&self, id: FileId) -> StorageClass {
-        self.keeping_for(id).map_or(StorageClass::Standard, |keeping| keeping.class)
+        self.setting_for(id).map_or(StorageClass::Standard, |keeping| keeping.class)
     }
 
-    fn keeping_for(&self, id: FileId) -> Option<ClassSetting> {
-        if self.classes.is_empty() { None } else { self.resolve_class(id, 0).0.map(|(_, keeping)| keeping) }
+    fn setting_for(&self, id: FileId) -> Option<ClassSetting> {
+        if self.classes.is_empty() {
+            None
+        } else {
+            self.resolve_class(id, 0).class.map(|(_, keeping)| keeping)
+        }
     }
 
     /// Returns the class and grant options for a new chunk of `file`.
     pub fn grant_options_of(&self, file: FileId, options: StorageOptions) -> (StorageClass, StorageOptions) {
-        grant_options(options, self.keeping_for(file))
+        grant_options(options, self.setting_for(file))
     }
 
     /// Returns the class and grant options for a new chunk of a file that will be created at `path`.
@@ -295,12 +300,12 @@ impl Catalog {
     pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own_replicas = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
-        let default_keeping = ClassSetting { class: StorageClass::Standard, replicas: own_replicas };
-        Ok(match self.resolve_class(id, own_replicas).0 {
+        let default_setting = ClassSetting { class: StorageClass::Standard, replicas: own_replicas };
+        Ok(match self.resolve_class(id, own_replicas).class {
             Some((from, keeping)) => {
                 self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
             }
-            None => ClassStatus { from: String::new(), keeping: default_keeping, cold_after_ms: None },
+            None => ClassStatus { from: String::new(), keeping: default_setting, cold_after_ms: None },
         })
     }
 
@@ -326,9 +331,9 @@ impl Catalog {
     /// `None` for a deleted file, whose chunks stay as they are.
     fn effective_class_of(&self, id: FileId, file: &File) -> Option<ClassSetting> {
         let replicas = self.classes.original_options(id, file).replication;
-        let (assigned, is_reachable) = self.resolve_class(id, replicas);
-        let default_keeping = ClassSetting { class: StorageClass::Standard, replicas };
-        is_reachable.then(|| assigned.map_or(default_keeping, |(_, keeping)| keeping))
+        let ResolvedClass { class: assigned, is_reachable } = self.resolve_class(id, replicas);
+        let default_setting = ClassSetting { class: StorageClass::Standard, replicas };
+        is_reachable.then(|| assigned.map_or(default_setting, |(_, keeping)| keeping))
     }
 
     /// Returns a conditional delete for a file of class `scratch`, which has no effect if the file is

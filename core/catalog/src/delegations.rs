@@ -302,14 +302,16 @@ impl Catalog {
     fn may_hold(&self, plan: Steps<'_>) -> bool {
         self.delegations.delegated.len() < MAX_DELEGATIONS
             && !self.is_revoked(plan.holder)
-            && (plan.holder == FileId(0)
-                || self.check_holder(plan.identity, plan.client, plan.holder).is_ok())
+            && plan
+                .holder
+                .non_zero()
+                .is_none_or(|holder| self.check_holder(plan.identity, plan.client, holder).is_ok())
     }
 
     /// Returns the caller's holder, which is created with its first delegation.
     fn ensure_holder(&mut self, plan: Steps<'_>, host: &str, at: UnixMs, events: &mut Vec<Event>) -> FileId {
-        if plan.holder != FileId(0) {
-            return plan.holder;
+        if let Some(holder) = plan.holder.non_zero() {
+            return holder;
         }
         let options = StorageOptions { durability: Durability::Sync, ..plan.options };
         let pack = self.begin_pack(plan.identity, options, at, events);

@@ -13,6 +13,12 @@ use cairn_core_types::id::ServerId;
 use cairn_core_types::message::Identity;
 use cairn_core_types::reached;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DrainState {
+    Draining,
+    InService,
+}
+
 impl Catalog {
     /// Whether `server` is being drained.
     pub fn is_draining(&self, server: ServerId) -> bool {
@@ -38,10 +44,14 @@ impl Catalog {
         Ok(Plan::Drain(server, draining))
     }
 
-    pub(super) fn commit_drain(&mut self, server: ServerId, draining: bool, events: &mut Vec<Event>) {
-        let changed = if draining { self.draining.insert(server) } else { self.draining.remove(&server) };
+    pub(super) fn commit_drain(&mut self, server: ServerId, state: DrainState, events: &mut Vec<Event>) {
+        let changed = if state == DrainState::Draining {
+            self.draining.insert(server)
+        } else {
+            self.draining.remove(&server)
+        };
         if changed {
-            events.push(Event::Drain(server, draining));
+            events.push(Event::Drain(server, state == DrainState::Draining));
         }
     }
 

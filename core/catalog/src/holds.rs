@@ -42,7 +42,7 @@ impl Holds {
 
     fn of(&self, file: FileId) -> impl Iterator<Item = (FileId, u16)> + '_ {
         self.by_file
-            .range((file, FileId(0))..=(file, FileId(u64::MAX)))
+            .range((file, FileId::MIN)..=(file, FileId::MAX))
             .map(|((_, holder), bits)| (*holder, *bits))
     }
 }
@@ -130,7 +130,7 @@ impl Catalog {
 
     /// Returns one of the files that a pack holds.
     pub(super) fn first_hold(&self, holder: FileId) -> Option<FileId> {
-        let mut holds = self.holds.by_holder.keys_in((holder, FileId(0))..=(holder, FileId(u64::MAX)));
+        let mut holds = self.holds.by_holder.keys_in((holder, FileId::MIN)..=(holder, FileId::MAX));
         holds.next().map(|(_, file)| *file)
     }
 

@@ -68,7 +68,7 @@ impl Catalog {
             }
         }
         let uploaded = self.uploads().flat_map(|(_, upload)| upload.chunks.iter().copied());
-        for chunk in uploaded.chain(self.tails_after(FileId(0)).map(|(_, tail)| tail)) {
+        for chunk in uploaded.chain(self.open_tails().map(|(_, tail)| tail)) {
             references.entry(chunk).or_default().writers += 1;
         }
         references

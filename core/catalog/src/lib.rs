@@ -55,6 +55,7 @@ mod xattrs;
 pub use classes::packing::{Requirement, SharedDemand};
 pub use classes::target_if_in_snapshot;
 pub use classes::targets::ChunkTarget;
+pub use classes::targets::ClassCheck;
 pub use delegations::{HolderStatus, not_delegated, recall_pending};
 pub use files::chunks::{Chunk, ChunkState, OpenChunk, Owner};
 pub use files::stripes::parity_of;

@@ -48,7 +48,7 @@ impl Locks {
     }
 
     fn first_file_of(&self, holder: FileId) -> Option<FileId> {
-        self.by_holder.range((holder, FileId(0))..=(holder, FileId(u64::MAX))).next().map(|(_, file)| *file)
+        self.by_holder.range((holder, FileId::MIN)..=(holder, FileId::MAX)).next().map(|(_, file)| *file)
     }
 
     fn conflict(&self, file: FileId, holder: FileId, wanted: &Lock) -> Option<Lock> {

@@ -35,7 +35,7 @@ const SETGID_BIT: u16 = 0o2000;
 /// The set-group-ID bit together with the group's execute bit, without which it has no such effect.
 const SETGID_EXECUTABLE: u16 = 0o2010;
 /// The trash id that is returned when a move replaces nothing.
-pub(super) const NO_TRASH_ENTRY: TrashId = TrashId(0);
+pub(super) const NO_TRASH_ENTRY: TrashId = TrashId::NONE;
 
 pub(super) struct MakeNodeArgs<'a> {
     pub(super) path: &'a str,

@@ -16,6 +16,7 @@ use cairn_core_types::access::Tokens;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId, TrashId};
 use cairn_core_types::message::{FileStatus, Grant, Identity, SealedChunk, TrashEntry};
+use cairn_core_types::page::EntryPage;
 use cairn_core_types::path::numbered;
 use cairn_core_types::time::UnixMs;
 
@@ -62,15 +63,14 @@ impl Catalog {
         Ok(self.status_for(identity, id, &node, path.text()))
     }
 
-    /// Returns one page of a directory after the name `after`, with at most 1,000 entries, and whether there
-    /// are more. For a file, returns the file itself.
+    /// Returns one page of a directory after the name `after`, with at most 1,000 entries. For a file, returns the file itself.
     pub fn list(
         &self,
         identity: &Identity,
         path: &str,
         after: Option<&str>,
         limit: u32,
-    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+    ) -> Result<EntryPage<FileStatus>, MasterError> {
         let limit = limit.clamp(1, PAGE) as usize;
         match self.resolve_relative_in_snapshot(identity, path)? {
             Some(target) => self.snapshot_page(
@@ -90,39 +90,39 @@ impl Catalog {
         path: &str,
         after: Option<&str>,
         limit: usize,
-    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+    ) -> Result<EntryPage<FileStatus>, MasterError> {
         let path = Path::parse(path)?;
         if let Some(target) = self.resolve_in_snapshot(identity, &path)? {
-            let (mut page, more) =
+            let EntryPage { entries: mut page, more } =
                 self.snapshot_page(identity, target, path.text(), PageRange { after, limit })?;
             self.show_lasting_ids(identity, &path, &mut page);
-            return Ok((page, more));
+            return Ok(EntryPage { entries: page, more });
         }
         let (id, node) = self.namespace.find(identity, &path)?;
         match &node.kind {
             Kind::Directory(_) => {
                 self.namespace.require(identity, &node, READ, path.text())?;
-                let (mut page, more) = self.namespace.page(id, after, limit);
+                let EntryPage { entries: mut page, more } = self.namespace.page(id, after, limit);
                 for status in &mut page {
                     redact_if_unreadable(identity, status);
                     self.show_published(identity, status);
                     status.mark_growing_if(self.tails.chunk(status.node).is_some());
                 }
-                Ok((page, more))
+                Ok(EntryPage { entries: page, more })
             }
             Kind::File(_) | Kind::Special(..) | Kind::HardLink(_)
                 if after.is_some_and(|after| *node.name <= *after) =>
             {
-                Ok((Vec::new(), false))
+                Ok(EntryPage::EMPTY)
             }
-            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_) => {
-                Ok((Vec::from([self.status_for(identity, id, &node, &node.name)]), false))
-            }
+            Kind::File(_) | Kind::Special(..) | Kind::HardLink(_) => Ok(EntryPage {
+                entries: Vec::from([self.status_for(identity, id, &node, &node.name)]),
+                more: false,
+            }),
         }
     }
 
-    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first, and
-    /// whether there are more. Users see the entries that they deleted or own, and root sees all. Expiry
+    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first. Users see the entries that they deleted or own, and root sees all. Expiry
     /// times are capped by the current `undelete_ms`.
     pub fn list_trash(
         &self,
@@ -130,14 +130,14 @@ impl Catalog {
         after: Option<TrashId>,
         limit: u32,
         undelete_ms: u64,
-    ) -> (Vec<TrashEntry>, bool) {
+    ) -> EntryPage<TrashEntry> {
         let names = &self.namespace.names;
         let user = match names.find(&identity.user) {
             _ if permission::is_root(identity) => None,
             Some(user) => Some(user),
-            None => return (Vec::new(), false),
+            None => return EntryPage::EMPTY,
         };
-        let (page, more) = self.trash.page(user, after, limit.clamp(1, PAGE) as usize);
+        let EntryPage { entries: page, more } = self.trash.page(user, after, limit.clamp(1, PAGE) as usize);
         let entry = |(id, deleted): (TrashId, &super::names::trash::Deleted)| TrashEntry {
             id,
             path: String::from(&*deleted.path),
@@ -149,7 +149,7 @@ impl Catalog {
             by: names.text(deleted.by).into(),
             bytes: deleted.bytes,
         };
-        (page.into_iter().map(entry).collect(), more)
+        EntryPage { entries: page.into_iter().map(entry).collect(), more }
     }
 
     /// Returns up to `limit` expired trash entries, for

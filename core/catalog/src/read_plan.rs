@@ -139,7 +139,7 @@ impl Catalog {
             is_hole: false,
             decode: None,
         });
-        FilePlan { file: FileId(0), length: 0, extents: extents.collect(), tail: None }
+        FilePlan { file: FileId::NONE, length: 0, extents: extents.collect(), tail: None }
     }
 
     fn build_read_plan(&self, located: &Located<'_>, file: &File, range: ReadRange) -> FilePlan {

@@ -11,13 +11,20 @@ use cairn_core_types::invariant;
 use cairn_core_types::message::QuotaLimits;
 use cairn_core_types::reached;
 
+/// When chunkservers free the replicas of a removed chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disposal {
+    AtOnce,
+    AfterQuarantine,
+}
+
 impl Catalog {
     /// Frees an expired trash entry from the leaves up. One call visits at most `budget` nodes and extents;
     /// the next call continues from there.
     pub(super) fn commit_reclaim(&mut self, entry: TrashId, budget: u32, events: &mut Vec<Event>) {
         invariant!(self.trash.entry(entry).is_some(), "the plan names the missing {entry}");
         let Some(deleted) = self.trash.entry(entry) else { return };
-        let at_once = deleted.is_purged;
+        let disposal = if deleted.is_purged { Disposal::AtOnce } else { Disposal::AfterQuarantine };
         let mut cursor = deleted.reclaiming.unwrap_or(deleted.node);
         let mut references = Vec::new();
         for _ in 0..budget.max(1) {
@@ -74,7 +81,7 @@ impl Catalog {
                 self.trash.reclaim_at(entry, cursor);
             }
         }
-        self.release(references, at_once, events);
+        self.release(references, disposal, events);
     }
 
     /// Releases chunk references, each given as chunk, owner and byte count. A chunk that loses its last
@@ -82,13 +89,13 @@ impl Catalog {
     pub(super) fn release(
         &mut self,
         references: Vec<(ChunkId, Owner, u32)>,
-        at_once: bool,
+        disposal: Disposal,
         events: &mut Vec<Event>,
     ) {
         let removed = references
             .into_iter()
             .filter(|(chunk, owner, length)| self.chunks.release(*chunk, *owner, *length));
         let chunks: Vec<ChunkId> = removed.map(|(chunk, ..)| chunk).collect();
-        self.retire_chunks(chunks, at_once, events);
+        self.retire_chunks(chunks, disposal, events);
     }
 }

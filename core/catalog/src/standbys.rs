@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 pub use self::origin::MAX_DOWNTIME_MS;
 pub(crate) use self::origin::Origins;
 use crate::apply::Plan;
-use crate::changes::Mkdir;
+use crate::changes::{MissingParents, Mkdir};
 use crate::names::namespace::ROOT;
 use crate::names::permission;
-use crate::snapshots::{SnapshotRestore, format_second};
+use crate::snapshots::{SnapshotRestore, TakenBy, format_second};
 use crate::{Catalog, Event};
 use cairn_core_types::error::{Denial, MasterError, Reason};
 use cairn_core_types::id::FileId;
@@ -120,7 +120,7 @@ impl Catalog {
             return Err(MasterError::denied(path, Denial::Root));
         }
         if *action == StandbyAction::Create {
-            let Plan::Mkdir(mkdir) = self.prepare_mkdir(identity, path, false, 0o755)? else {
+            let Plan::Mkdir(mkdir) = self.prepare_mkdir(identity, path, MissingParents::Fail, 0o755)? else {
                 return Err(MasterError::AlreadyExists(path.into()));
             };
             self.check_room_for_standby(mkdir.parent, path)?;
@@ -306,7 +306,7 @@ impl Catalog {
             }
             StandbyPlan::Commit(directory) => {
                 let cycle = self.standby_mut(directory).cycle.take().expect("the plan has found the cycle");
-                let published = self.commit_snapshot(directory, &cycle.next, false, at);
+                let published = self.commit_snapshot(directory, &cycle.next, TakenBy::Request, at);
                 let standby = self.standby_mut(directory);
                 let previous = core::mem::replace(&mut standby.published, published);
                 standby.as_of = cycle.began;
@@ -328,7 +328,7 @@ impl Catalog {
     }
 
     fn commit_demote(&mut self, directory: FileId, at: UnixMs) -> FileId {
-        let published = self.commit_snapshot(directory, INITIAL_SNAPSHOT, false, at);
+        let published = self.commit_snapshot(directory, INITIAL_SNAPSHOT, TakenBy::Request, at);
         let previous =
             self.standbys.0.insert(directory, Standby { published, as_of: at, claim: None, cycle: None });
         invariant!(previous.is_none(), "{directory} is demoted twice");

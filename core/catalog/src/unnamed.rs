@@ -48,7 +48,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> MasterReply {
         let [path, _] = make.paths();
-        let directory = self.deepest_at(path).0;
+        let directory = self.deepest_at(path).node;
         let Node { modified, changed, .. } = self.namespace.existing_node(directory);
         let Ok(MasterReply::Status(status)) = self.execute(make, at, events) else {
             unreachable!("the plan has validated the file's creation")

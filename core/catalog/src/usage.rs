@@ -14,6 +14,7 @@ use super::snapshots::lookup::SnapshotTarget;
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::message::{DirectoryUsage, FileStatus, Identity, Usage};
+use cairn_core_types::page::EntryPage;
 
 /// The number of directories that the cluster status lists.
 const LARGEST: usize = 10;
@@ -129,22 +130,22 @@ impl Catalog {
 
     /// Returns all entries of a directory, with their logged lengths. A hard link appears as its file.
     pub fn children(&self, directory: FileId) -> Vec<FileStatus> {
-        self.children_after(directory, None, usize::MAX).0
+        self.children_after(directory, None, usize::MAX).entries
     }
 
-    /// Returns one page of [`Catalog::children`], and whether there are more.
+    /// Returns one page of [`Catalog::children`].
     pub fn children_after(
         &self,
         directory: FileId,
         after: Option<&str>,
         limit: usize,
-    ) -> (Vec<FileStatus>, bool) {
+    ) -> EntryPage<FileStatus> {
         self.namespace.page(directory, after, limit)
     }
 
     /// Returns the top nodes of the trash entries that can be restored.
     pub fn restorable_trash(&self) -> Vec<FileId> {
-        self.trash.page(None, None, usize::MAX).0.into_iter().map(|(_, deleted)| deleted.node).collect()
+        self.trash.page(None, None, usize::MAX).entries.into_iter().map(|(_, deleted)| deleted.node).collect()
     }
 
     /// Returns the [`FileStatus::node`] from which file lengths are not in the totals yet, or `None` once all

@@ -18,6 +18,12 @@ use cairn_core_types::time::UnixMs;
 
 const MAX_NAME: usize = 255;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum XattrAccess {
+    Write,
+    Read,
+}
+
 pub(super) struct SetXattr<'a> {
     pub(super) file: FileId,
     pub(super) name: &'a str,
@@ -61,20 +67,25 @@ impl Catalog {
         core::iter::from_fn(next).collect()
     }
 
-    /// Checks that `identity` may read a file's extended attributes, or change them if `writes` is set.
-    fn check_xattrs(&self, identity: &Identity, file: FileId, is_write: bool) -> Result<(), MasterError> {
+    /// Checks that `identity` may read or change a file's extended attributes.
+    fn check_xattrs(
+        &self,
+        identity: &Identity,
+        file: FileId,
+        access: XattrAccess,
+    ) -> Result<(), MasterError> {
         let missing = || MasterError::NotFound(file.to_string());
         if self.check_ancestors(identity, file)? && !self.is_unlinked(file) || self.packs.contains(&file) {
             return Err(missing());
         }
         let node = self.namespace.node(file).ok_or_else(missing)?;
-        match is_write {
+        match access {
             _ if self.namespace.owns(identity, &node) => Ok(()),
-            true => {
+            XattrAccess::Write => {
                 self.check_xattr_owner(identity, file, &node)?;
                 self.require_access_by_id(identity, file, &node, super::names::permission::WRITE)
             }
-            false => self.require_access_by_id(identity, file, &node, READ),
+            XattrAccess::Read => self.require_access_by_id(identity, file, &node, READ),
         }
     }
 
@@ -91,7 +102,7 @@ impl Catalog {
             Some(Located { namespace, node, .. }) => {
                 namespace.require(identity, &node, READ, &file.to_string())?
             }
-            None => self.check_xattrs(identity, file, false)?,
+            None => self.check_xattrs(identity, file, XattrAccess::Read)?,
         }
         let mut xattrs = self.xattrs_of(file);
         xattrs.retain(|xattr| permission::is_root(identity) || !xattr.name.starts_with(Xattr::TRUSTED));
@@ -105,7 +116,7 @@ impl Catalog {
         exists: Option<bool>,
     ) -> Result<Plan<'a>, MasterError> {
         let SetXattr { file, name, value } = plan;
-        self.check_xattrs(identity, file, true)?;
+        self.check_xattrs(identity, file, XattrAccess::Write)?;
         let length = value.map_or(0, <[u8]>::len);
         let namespace =
             Xattr::namespace_of(name).filter(|namespace| *namespace == Xattr::USER || self.has_posix_rules());

@@ -357,7 +357,7 @@ impl Chunkserver {
         let is_closed =
             |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_in_service();
         if self.cx.stopping && (0..self.cx.setup.volumes).all(is_closed) {
-            self.cx.out.halt("shut down as asked", false);
+            self.cx.out.shut_down("shut down as asked");
         }
     }
 

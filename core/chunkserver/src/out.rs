@@ -13,6 +13,13 @@ use cairn_core_types::machine::{Effect, Effects, Level};
 use cairn_core_types::message::Message;
 use cairn_core_types::time::{Span, Time};
 
+/// Whether a write is synced before it counts as done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SyncMode {
+    Sync,
+    NoSync,
+}
+
 /// The continuation to run when a disk operation completes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Continuation {
@@ -221,8 +228,13 @@ impl Outbox {
         self.effects.push(Effect::Note { level, text: text.into() });
     }
 
-    pub(super) fn halt(&mut self, reason: impl Into<String>, failed: bool) {
-        self.effects.push(Effect::Halt { reason: reason.into(), failed });
+    /// Halts because of an error.
+    pub(super) fn fail(&mut self, reason: impl Into<String>) {
+        self.effects.push(Effect::Halt { reason: reason.into(), failed: true });
+    }
+
+    pub(super) fn shut_down(&mut self, reason: impl Into<String>) {
+        self.effects.push(Effect::Halt { reason: reason.into(), failed: false });
     }
 
     pub(super) fn push(&mut self, effect: Effect<ChunkserverCallReply>) {

@@ -102,12 +102,12 @@ async fn compact<C: Caller>(
             let copies = read_batch(caller, batch, &mut stuck_chunks).await?;
             total.left += (batch.len() - copies.len()) as u64;
             // Move shared data for one file first, so that the other files can share the new copy.
-            let mut moved_end = (ChunkId(0), 0);
+            let mut moved_end = None;
             let (first, others): (Vec<ExtentCopy>, Vec<ExtentCopy>) =
                 copies.into_iter().partition(|ExtentCopy { part, .. }| {
                     let end = (part.chunk, part.at + part.length);
-                    let is_first = end.0 != moved_end.0 || end.1 > moved_end.1;
-                    moved_end = if is_first { end } else { moved_end };
+                    let is_first = moved_end.is_none_or(|(chunk, offset)| end.0 != chunk || end.1 > offset);
+                    moved_end = if is_first { Some(end) } else { moved_end };
                     is_first
                 });
             for copies in [first, others] {

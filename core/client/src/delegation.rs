@@ -56,6 +56,12 @@ const RENEWAL_TTL: Span = Span::from_ms(8_000);
 /// Delegations are returned after this long without a change.
 const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueCopy {
+    Always,
+    IfNeeded,
+}
+
 /// A mount's call about its delegations. → [`ClientResponse::Done`], except for [`DelegationCall::Poll`]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DelegationCall {
@@ -303,7 +309,10 @@ impl Delegated {
         let mut result = Ok(ClientResponse::Done);
         match request {
             DelegationCall::Begin { host, options } => (self.host, self.options) = (Some(host), options),
-            DelegationCall::Poll { copy } => result = Ok(ClientResponse::Queue(self.report(copy))),
+            DelegationCall::Poll { copy } => {
+                let copy = if copy { QueueCopy::Always } else { QueueCopy::IfNeeded };
+                result = Ok(ClientResponse::Queue(self.report(copy)));
+            }
             DelegationCall::Saved => {
                 if let Some(holding) = &mut self.holding {
                     holding.shortage.is_saved = holding.state > State::Serving;
@@ -335,13 +344,15 @@ impl Delegated {
         self.holding.iter_mut().for_each(Holding::stop_serving);
     }
 
-    pub(crate) fn report(&mut self, copy: bool) -> QueueReport {
+    pub(crate) fn report(&mut self, copy: QueueCopy) -> QueueReport {
         if let Some(loss) = self.losses.report() {
             return QueueReport::Lost(loss);
         }
         match self.holding.as_ref().filter(|holding| !holding.queue.is_empty()) {
             None => QueueReport::Empty,
-            Some(holding) if copy || holding.needs_copy() => QueueReport::Copy(holding.unsent()),
+            Some(holding) if copy == QueueCopy::Always || holding.needs_copy() => {
+                QueueReport::Copy(holding.unsent())
+            }
             Some(_) => QueueReport::Pending,
         }
     }

@@ -42,6 +42,12 @@ const NO_DEADLINE: Time = Time(u64::MAX);
 /// The result of a request, and its recipient.
 pub(super) type Outcome = (Origin, Result<MasterReply, ClientError>);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RetryAt {
+    NextMaster,
+    SameMaster,
+}
+
 fn request_timeout(cx: &Context<'_>) -> Span {
     ms(cx.config.request_timeout_ms.max(1))
 }
@@ -319,18 +325,18 @@ impl Requests {
         silence.awaits_response = false;
         let silent = silent.clone();
         self.current = Some(master.clone());
-        self.retry_requests_sent_to(cx, &silent, false);
+        self.retry_requests_sent_to(cx, &silent, RetryAt::SameMaster);
     }
 
     /// Handles a lost connection to a master by retrying the requests sent there.
     pub(super) fn on_peer_lost(&mut self, cx: &mut Context<'_>, peer: &Peer) {
         self.end_silence(cx.now, peer);
         if let Peer::Dial(master) = peer {
-            self.retry_requests_sent_to(cx, master, true);
+            self.retry_requests_sent_to(cx, master, RetryAt::NextMaster);
         }
     }
 
-    fn retry_requests_sent_to(&mut self, cx: &mut Context<'_>, master: &Address, rotate: bool) {
+    fn retry_requests_sent_to(&mut self, cx: &mut Context<'_>, master: &Address, target: RetryAt) {
         let is_sent_to_master =
             |pending: &Pending| pending.sent_to.as_ref().is_some_and(|(addressee, _)| addressee == master);
         let requests: Vec<RequestId> = self
@@ -340,7 +346,7 @@ impl Requests {
             .map(|(id, _)| *id)
             .collect();
         for request in requests {
-            self.retry_later(cx, request, rotate);
+            self.retry_later(cx, request, target == RetryAt::NextMaster);
         }
     }
 

@@ -32,6 +32,12 @@ use cairn_core_types::reached;
 use cairn_core_types::time::Time;
 use cairn_core_types::violation;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum UploadFate {
+    Abort,
+    Leave,
+}
+
 /// A file being written.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
@@ -99,7 +105,7 @@ impl Writer {
         }
         self.close_call = Some(call);
         if let Some(error) = self.fatal_error.clone() {
-            return self.respond_to_close(cx, Err(error), true);
+            return self.respond_to_close(cx, Err(error), UploadFate::Abort);
         }
         if self.buffer.buffered_bytes() == 0 {
             self.last_progress = cx.now;
@@ -244,11 +250,15 @@ impl Writer {
     ) {
         match result {
             Ok(MasterReply::Status(status)) => {
-                self.respond_to_close(cx, Ok(ClientResponse::Status(status)), false);
+                self.respond_to_close(cx, Ok(ClientResponse::Status(status)), UploadFate::Leave);
             }
             Ok(reply) => {
                 let text = format!("unexpected response to completing the upload: {reply:?}");
-                self.respond_to_close(cx, Err(ClientError::Master(MasterError::Protocol(text))), false);
+                self.respond_to_close(
+                    cx,
+                    Err(ClientError::Master(MasterError::Protocol(text))),
+                    UploadFate::Leave,
+                );
             }
             Err(ClientError::Master(_)) if !self.streams.is_empty() => {
                 // The seal may have failed. Request it separately, which yields a more specific error.
@@ -262,7 +272,8 @@ impl Writer {
             Err(error) => {
                 // After a timeout the file may already exist. A rejection means that it does not.
                 let is_rejected = matches!(error, ClientError::Master(_));
-                self.respond_to_close(cx, Err(error), is_rejected);
+                let upload = if is_rejected { UploadFate::Abort } else { UploadFate::Leave };
+                self.respond_to_close(cx, Err(error), upload);
             }
         }
     }
@@ -469,14 +480,14 @@ impl Writer {
             error => error,
         };
         self.fatal_error = Some(error.clone());
-        self.respond_to_close(cx, Err(error), true);
+        self.respond_to_close(cx, Err(error), UploadFate::Abort);
     }
 
-    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, aborts_upload: bool) {
+    fn respond_to_close(&mut self, cx: &mut Context<'_>, result: ClientResult, upload: UploadFate) {
         if let Some(call) = self.close_call.take() {
             cx.reply(call, result);
             self.is_finished = true;
-            if aborts_upload {
+            if upload == UploadFate::Abort {
                 self.abort_upload(cx);
             }
         }

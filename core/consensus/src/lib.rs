@@ -14,7 +14,7 @@ use std::hash::Hasher;
 
 use bytes::Bytes;
 use cairn_core_types::consensus::{
-    Consensus, Entry, PersistentState, RaftStatus, SingleMaster, Start, Trust, Work,
+    Consensus, Entry, PersistentState, RaftStatus, SingleMaster, Start, TransferOutcome, Trust, Work,
 };
 use raft::eraftpb::MessageType;
 
@@ -171,8 +171,8 @@ impl Consensus for Member {
         self.inner_mut().campaign();
     }
 
-    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
-        self.inner_mut().on_checkpoint_sent(master, done);
+    fn on_checkpoint_sent(&mut self, master: u64, outcome: TransferOutcome) {
+        self.inner_mut().on_checkpoint_sent(master, outcome);
     }
 
     fn persistent_state(&self) -> PersistentState {

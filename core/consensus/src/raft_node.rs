@@ -4,7 +4,8 @@ use std::hash::Hasher;
 
 use bytes::Bytes;
 use cairn_core_types::consensus::{
-    Ballot, Consensus, DivergedLeader, Entry, PersistentState, RaftMessage, RaftStatus, Start, Trust, Work,
+    Ballot, Consensus, DivergedLeader, Entry, PersistentState, RaftMessage, RaftStatus, Start,
+    TransferOutcome, Trust, Work,
 };
 use cairn_core_types::limits::Limit;
 use cairn_core_types::reached;
@@ -14,7 +15,7 @@ use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::{Discard, Logger, o};
 
 use crate::log_tail::LogTail;
-use crate::unanimity::Withheld;
+use crate::unanimity::{Approval, Withheld};
 use crate::{messages, record};
 
 /// Ticks between two heartbeats of the leader.
@@ -59,10 +60,10 @@ impl RaftNode {
             start;
         let mut log_tail = LogTail { compacted: checkpoint, applied: checkpoint, ..LogTail::default() };
         log_tail.append(&entries.iter().map(record::to_raft_entry).collect::<Vec<_>>());
-        let member_ids =
-            |is_voter| members.iter().filter(move |member| member.1 == is_voter).map(|member| member.0);
-        log_tail.members.voters = member_ids(true).collect();
-        log_tail.members.learners = member_ids(false).collect();
+        log_tail.members.voters =
+            members.iter().filter(|(_, is_voter)| *is_voter).map(|(id, _)| *id).collect();
+        log_tail.members.learners =
+            members.iter().filter(|(_, is_voter)| !is_voter).map(|(id, _)| *id).collect();
         let is_sole_voter = log_tail.members.voters == [me];
         let last_term = entries.last().map_or(checkpoint.1, |entry| entry.term);
         // A log entry proves that this master has reached the entry's term. Everything in the checkpoint is
@@ -186,13 +187,13 @@ impl Consensus for RaftNode {
 
     fn on_message_received(&mut self, peer_message: &[u8]) {
         if let Some(message) = self.decode_message(peer_message) {
-            self.receive(message, false);
+            self.receive(message, Approval::Majority);
         }
     }
 
     fn receive_if_unanimous(&mut self, peer_message: &[u8]) {
         if let Some(message) = self.decode_message(peer_message) {
-            self.receive(message, true);
+            self.receive(message, Approval::Unanimous);
         }
     }
 
@@ -209,7 +210,7 @@ impl Consensus for RaftNode {
             )
         };
         if let Some(message) = self.decode_message(peer_message).filter(is_no_vote_or_acknowledgement) {
-            self.receive(message, false);
+            self.receive(message, Approval::Majority);
         }
     }
 
@@ -342,8 +343,11 @@ impl Consensus for RaftNode {
         }
     }
 
-    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
-        let status = if done { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+    fn on_checkpoint_sent(&mut self, master: u64, outcome: TransferOutcome) {
+        let status = match outcome {
+            TransferOutcome::Done => SnapshotStatus::Finish,
+            TransferOutcome::Failed => SnapshotStatus::Failure,
+        };
         self.node.report_snapshot(master, status);
     }
 

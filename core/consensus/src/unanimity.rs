@@ -12,6 +12,13 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::raft_node::RaftNode;
 
+/// Who must send a vote or an acknowledgement before it counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Approval {
+    Unanimous,
+    Majority,
+}
+
 /// The responses of one term that wait for those of the other voters.
 #[derive(Debug, Default)]
 pub(crate) struct Withheld {
@@ -28,9 +35,9 @@ pub(crate) struct Withheld {
 }
 
 impl RaftNode {
-    /// Processes a message. With `needs_unanimity`, a vote or acknowledgement counts only once every voter
+    /// Processes a message. With `Approval::Unanimous`, a vote or acknowledgement counts only once every voter
     /// has sent it.
-    pub(crate) fn receive(&mut self, mut message: Message, needs_unanimity: bool) {
+    pub(crate) fn receive(&mut self, mut message: Message, approval: Approval) {
         let raft = &self.node.raft;
         if self.withheld.term != raft.term {
             self.withheld = Withheld { term: raft.term, ..Withheld::default() };
@@ -40,21 +47,21 @@ impl RaftNode {
         match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if is_voter_approval => {
                 let is_new = self.withheld.granted.insert(message.from);
-                if !needs_unanimity {
+                if approval == Approval::Majority {
                     self.validate_and_step(message);
                 } else if is_new {
                     reached!("raft.vote_needs_unanimity");
                     self.withheld.votes.push(message);
                 }
             }
-            MessageType::MsgAppendResponse if is_voter_approval && needs_unanimity => {
+            MessageType::MsgAppendResponse if is_voter_approval && approval == Approval::Unanimous => {
                 reached!("raft.commit_needs_unanimity");
                 let previous = self.withheld.acknowledgements.get(&message.from);
                 if previous.is_none_or(|previous| previous.index < message.index) {
                     self.withheld.acknowledgements.insert(message.from, message);
                 }
             }
-            MessageType::MsgHeartbeatResponse if is_voter_approval && needs_unanimity => {
+            MessageType::MsgHeartbeatResponse if is_voter_approval && approval == Approval::Unanimous => {
                 // Without its context, the response cannot confirm a read.
                 message.context.clear();
                 self.withheld.responded.insert(message.from);

@@ -1,7 +1,24 @@
 //! Identifies a client's request on its way through the master.
 
-use cairn_core_types::id::{ClientId, Peer, RequestId};
+use cairn_core_types::id::{ChunkId, ClientId, Peer, RequestId};
 use cairn_core_types::message::{Identity, MasterRequest};
+
+/// The open tails that a request waits for before it uses their files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WaitFor {
+    AllTails,
+    /// A request that has waited once ignores the tails that were opened since.
+    TailsBefore(ChunkId),
+}
+
+impl WaitFor {
+    pub(crate) fn includes(self, tail: ChunkId) -> bool {
+        match self {
+            WaitFor::AllTails => true,
+            WaitFor::TailsBefore(first_ignored) => tail < first_ignored,
+        }
+    }
+}
 
 /// The same for all attempts of one request, on whichever connection they arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,7 +6,7 @@ use alloc::collections::BTreeSet;
 use crate::balance::Balancer;
 use crate::class_scan::{ClassScan, Conflict};
 use crate::cluster::Cluster;
-use crate::cluster::candidates::tier;
+use crate::cluster::candidates::{RamPolicy, tier};
 use crate::compaction::Compaction;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
@@ -127,7 +127,7 @@ impl ProgressCheck<'_> {
                     && media.clone().any(|medium| medium == Some(Medium::Ram));
             let in_memory = is_ephemeral && goal.class != StorageClass::Scratch;
             let awaits_move = self.balancer.has_pending_medium_moves(self.cx)
-                && media.any(|medium| tier(medium, goal.class, false) != Some(0));
+                && media.any(|medium| tier(medium, goal.class, RamPolicy::ScratchOnly) != Some(0));
             let awaits_encoding = requested.class == StorageClass::Cold
                 && !chunk.is_encoded()
                 && match chunk.class {

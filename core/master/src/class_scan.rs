@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use cairn_core_catalog::command::{Change, MAX_DELETED, MAX_TARGET_CHANGES, TargetChange};
-use cairn_core_catalog::{Catalog, Holders, SharedDemand, as_root, target_if_in_snapshot};
+use cairn_core_catalog::{Catalog, ClassCheck, Holders, SharedDemand, as_root, target_if_in_snapshot};
 use cairn_core_types::id::{ChunkId, FileId};
 use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ClassSetting, FileToDelete, StorageClass};
@@ -224,9 +224,10 @@ impl ClassScan {
                     id
                 }
             };
-            let (matches_class, parts) = catalog.matches_class(id, at, &mut self.demands, |goal| {
-                self.has_found_work |= self.predating.queue_for_search(goal)
-            });
+            let ClassCheck { matches: matches_class, cost: parts } =
+                catalog.matches_class(id, at, &mut self.demands, |goal| {
+                    self.has_found_work |= self.predating.queue_for_search(goal)
+                });
             examined += parts;
             // A lost file cannot be recovered, so it keeps its class and stays recognizable as lost.
             if is_lost.as_ref().is_some_and(|is_lost| catalog.has_chunk(id, is_lost)) {
@@ -305,7 +306,7 @@ impl ClassScan {
             self.round_end = Some(end);
             return goals;
         }
-        self.next = FileId(0);
+        self.next = FileId::MIN;
         self.is_idle = !take(&mut self.has_found_work) && !end.is_unsettled;
         self.conflicts = end.conflicts;
         self.lost.retain(|file, _| !catalog.is_discarded(*file));

@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 
-use crate::caller::{Caller, Parked};
+use crate::caller::{Caller, Parked, WaitFor};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::{ComponentEvent, Outbox};
@@ -20,7 +20,7 @@ use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{as_root, not_delegated, recall_pending, resolve_options};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{ChunkId, FileId, UploadId};
+use cairn_core_types::id::{FileId, UploadId};
 use cairn_core_types::levels;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{
@@ -190,7 +190,7 @@ impl Delegations {
                     target: String::new(),
                     options,
                 };
-                return out.push(ComponentEvent::Resume(Parked { caller, body }, ChunkId(u64::MAX)));
+                return out.push(ComponentEvent::Resume(Parked { caller, body }, WaitFor::AllTails));
             } else {
                 return out.respond(&caller, Err(not_delegated()));
             }

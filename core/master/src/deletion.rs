@@ -57,9 +57,9 @@ pub(crate) struct ReplicaDeletion {
     /// Since when each chunk has had an unsealed replica that it does not need.
     unsealed_surplus: SurplusTimes,
     /// The cursor of the scan over over-replicated chunks.
-    over_replicated_cursor: ChunkId,
+    over_replicated_cursor: Option<ChunkId>,
     /// The cursor of the scan over chunks with stale or duplicate replicas.
-    cursor: ChunkId,
+    cursor: Option<ChunkId>,
     /// Whether a `DropReplicas` record is proposed and its orders are not yet sent.
     is_drop_in_flight: bool,
     /// Drops that are logged but not yet sent.
@@ -204,11 +204,8 @@ impl ReplicaDeletion {
         self.over_replicated_chunks.prune(budget, |chunk| locations.index().is_over_replicated(chunk));
         let over_replicated_chunks: Vec<ChunkId> =
             locations.index().over_replicated_after(self.over_replicated_cursor).take(budget).collect();
-        self.over_replicated_cursor = if over_replicated_chunks.len() < budget {
-            ChunkId(0)
-        } else {
-            over_replicated_chunks[over_replicated_chunks.len() - 1]
-        };
+        self.over_replicated_cursor =
+            over_replicated_chunks.last().copied().filter(|_| over_replicated_chunks.len() == budget);
         for chunk in over_replicated_chunks {
             let surplus_since = *self.over_replicated_chunks.since.entry(chunk).or_insert(cx.now);
             let replaced = repair.moves().source(chunk);
@@ -273,8 +270,7 @@ impl ReplicaDeletion {
         self.unsealed_surplus.prune(budget, |chunk| cluster.locations.index().needs_replica_cleanup(chunk));
         let needs_cleanup: Vec<ChunkId> =
             cluster.locations.index().needing_cleanup_after(self.cursor).take(budget).collect();
-        self.cursor =
-            if needs_cleanup.len() < budget { ChunkId(0) } else { needs_cleanup[needs_cleanup.len() - 1] };
+        self.cursor = needs_cleanup.last().copied().filter(|_| needs_cleanup.len() == budget);
         for chunk in needs_cleanup {
             let expected = cx.expected(chunk);
             let Some((sealed, target)) = expected else { continue };

@@ -18,6 +18,7 @@ use crate::compaction::plan::{Plan, Step};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
 use crate::stripes::shards;
+use crate::stripes::shards::StripeDetail;
 use cairn_core_catalog::command::{Change, MAX_FREED, MAX_TARGET_CHANGES, TargetChange};
 use cairn_core_catalog::{Finder, GcPass, GcResults, Holders, Space, Uses};
 use cairn_core_types::config::ms;
@@ -454,7 +455,7 @@ impl GarbageCollector {
                     .then(|| self.next_extent_page(cx, env.compaction, start, *limit))
             }
             ScanQuery::Users(chunk) => {
-                let group = shards::stripe_plan(cx, cluster, *chunk, false);
+                let group = shards::stripe_plan(cx, cluster, *chunk, StripeDetail::Summary);
                 Some(MasterReply::Users(ChunkUsers { group, ..cx.catalog.users_of(*chunk, finder) }))
             }
             ScanQuery::Snapshots(_) => {

@@ -74,6 +74,7 @@ use self::status::Report;
 pub use self::stripes::copy_places::CopyPlaces;
 use self::stripes::copy_places::copy_places;
 pub use self::stripes::placement::{code_for, fits_racks};
+use crate::log::recovery::IfBlank;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::config::MasterConfig;
@@ -178,7 +179,8 @@ impl Master {
             change: Change::Format { cluster },
             client_time: None,
         };
-        let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, joins);
+        let if_blank = if joins { IfBlank::Join } else { IfBlank::Format };
+        let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, if_blank);
         Master {
             checkpoints: Checkpoints::default(),
             salvage: None,
@@ -299,7 +301,7 @@ impl Master {
             ("changes waiting for the log", self.raft.backlog()),
             (
                 "chunks with replicas to drop",
-                self.cluster.locations.index().needing_cleanup_after(ChunkId(0)).count(),
+                self.cluster.locations.index().needing_cleanup_after(None).count(),
             ),
         ]);
         sizes.extend(self.cx.access.table_sizes());

@@ -61,7 +61,7 @@ pub(crate) struct OpenTails {
     reported: BTreeMap<ChunkId, ReportedLength>,
     length_queries: BTreeMap<u64, LengthQuery>,
     last_query_id: u64,
-    scan_cursor: FileId,
+    scan_cursor: Option<FileId>,
     /// When the next round of polling primaries starts. It polls the tails below `poll_below`, which were
     /// opened before the previous round started.
     next_poll_round: Time,
@@ -347,7 +347,7 @@ impl OpenTails {
         // need not wait.
         let grace_is_over = cx.grace_is_over();
         let tails: Vec<(FileId, ChunkId)> = cx.catalog.tails_after(self.scan_cursor).take(budget).collect();
-        self.scan_cursor = if tails.len() < budget { FileId(0) } else { tails[tails.len() - 1].0 };
+        self.scan_cursor = tails.last().filter(|_| tails.len() == budget).map(|(file, _)| *file);
         for (file, chunk) in tails {
             let must_seal = cx.catalog.is_discarded(file)
                 || has_lost_replica(cx, cluster, chunk)
@@ -373,9 +373,9 @@ impl OpenTails {
             // The appenders then request a new tail, which a full quota denies.
             out.request_seal(chunk);
         }
-        if self.scan_cursor == FileId(0) {
+        if self.scan_cursor.is_none() {
             self.growth.on_scan_ended(cx, out);
-            self.poll_below = ChunkId(0);
+            self.poll_below = ChunkId::MIN;
             if cx.now >= self.next_poll_round {
                 self.next_poll_round = cx.now + ms(cx.config.dead_after_ms);
                 self.poll_below = self.next_poll_below;

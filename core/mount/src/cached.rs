@@ -69,7 +69,7 @@ impl Cached {
     pub fn on_invalidated(&mut self, from: u64, version: ContentVersion, stored_length: u64) {
         self.dropped(from, version);
         if version.1 > stored_length {
-            self.content = FileId(0);
+            self.content = FileId::NONE;
             self.own_content = version.0;
         }
     }
@@ -107,8 +107,8 @@ impl Cached {
 
     /// Marks the cached pages as invalid because the kernel's writes were rejected.
     pub fn mark_pages_invalid(&mut self) {
-        self.content = FileId(0);
-        self.own_content = FileId(0);
+        self.content = FileId::NONE;
+        self.own_content = FileId::NONE;
     }
 }
 

@@ -14,6 +14,12 @@ use cairn_core_types::time::{Span, Time};
 /// The master ends a holder pack after 30 seconds of silence. The mount must drop them earlier.
 const HOLDER_PACK_TIMEOUT: Span = Span::from_ms(25_000);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockDecision {
+    Granted,
+    Denied,
+}
+
 /// An owner of whole-file or byte-range locks on one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Owner {
@@ -194,13 +200,13 @@ impl Locks {
     }
 
     /// Records the master's response to a lock request.
-    pub fn on_response(&mut self, file: FileId, lock: &Lock, had_locks: bool, is_granted: bool) {
+    pub fn on_response(&mut self, file: FileId, lock: &Lock, had_locks: bool, outcome: LockDecision) {
         let owner = Owner::of(file, lock);
         let releases_all = lock.kind == LockKind::Free && covers_file(lock);
-        if releases_all || !is_granted && !had_locks {
+        if releases_all || outcome == LockDecision::Denied && !had_locks {
             self.locks.remove(&owner);
             self.details.remove(&owner);
-        } else if is_granted
+        } else if outcome == LockDecision::Granted
             && lock.kind != LockKind::Exclusive
             && let Some(details) = self.details.get_mut(&owner)
         {

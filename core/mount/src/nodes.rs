@@ -21,8 +21,8 @@ use sha2::{Digest, Sha256};
 
 use self::dentries::{Dentries, DentryKey};
 use self::permission_changes::PermissionChange;
-use self::routes::FormerName;
 pub use self::routes::Route;
+use self::routes::{FormerName, KernelDentry};
 pub use self::saved::SavedNodes;
 use super::{Cached, ContentVersion};
 use cairn_core_types::config::MAX_PATH_BYTES;
@@ -36,6 +36,13 @@ use cairn_core_types::time::{Span, Time, UnixNs};
 pub const ROOT: u64 = 1;
 /// The maximum number of components in a path.
 const MAX_DEPTH: usize = MAX_PATH_BYTES;
+
+/// Whether the kernel may already have pages of unknown age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KernelPages {
+    MayExist,
+    None,
+}
 
 /// A file's attributes as last seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,10 +175,9 @@ struct Node {
 }
 
 impl Node {
-    /// `may_be_cached` is set if the kernel may already have pages of unknown age.
-    fn new(known: SeenAttributes, may_be_cached: bool) -> Node {
+    fn new(known: SeenAttributes, pages: KernelPages) -> Node {
         let mut cached = Cached::new(known.version());
-        if may_be_cached {
+        if pages == KernelPages::MayExist {
             cached.mark_pages_invalid();
         }
         Node {
@@ -216,7 +222,7 @@ impl Nodes {
     /// Creates the table for a mount of the directory `root`.
     pub fn new(root: &str, known: SeenAttributes) -> Nodes {
         let root: Arc<str> = root.trim_end_matches('/').into();
-        let nodes = BTreeMap::from([(ROOT, Node::new(known, false))]);
+        let nodes = BTreeMap::from([(ROOT, Node::new(known, KernelPages::None))]);
         Nodes {
             root,
             nodes,
@@ -321,7 +327,9 @@ impl Nodes {
             let mask = FileId(number ^ directory).of_present().0;
             self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
-        let node = self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete));
+        let node = self.nodes.entry(number).or_insert_with(|| {
+            Node::new(seen, if self.is_incomplete { KernelPages::MayExist } else { KernelPages::None })
+        });
         node.permission_change.observe(&node.known, &seen);
         node.known = seen.newest(node.known);
         node.lookups += 1;
@@ -341,7 +349,12 @@ impl Nodes {
 
     /// Counts a lookup by inode number.
     pub fn found_without_name(&mut self, number: u64, seen: SeenAttributes) {
-        self.nodes.entry(number).or_insert_with(|| Node::new(seen, self.is_incomplete)).lookups += 1;
+        self.nodes
+            .entry(number)
+            .or_insert_with(|| {
+                Node::new(seen, if self.is_incomplete { KernelPages::MayExist } else { KernelPages::None })
+            })
+            .lookups += 1;
     }
 
     /// Returns the state of a file in the kernel's page cache.
@@ -357,7 +370,7 @@ impl Nodes {
     /// Records that a name refers to this file.
     fn insert_dentry(&mut self, number: u64, key: DentryKey) {
         if let Some(previous) = self.dentries.remove(&key).filter(|previous| previous.number != number) {
-            self.record_former_name(key.clone(), previous, false);
+            self.record_former_name(key.clone(), previous, KernelDentry::Dropped);
         }
         let Some(known) = self.known(number) else { return };
         // A directory has one name, so any earlier one is outdated. For a file, it may be another hard link.
@@ -365,7 +378,9 @@ impl Nodes {
             && let Some((old, dentry)) = self.dentries.pop(number)
         {
             // The kernel moves a directory's cached name, but keeps all those of a file.
-            self.record_former_name(old, dentry, !known.directory);
+            let dentry_state =
+                if known.directory { KernelDentry::Dropped } else { KernelDentry::StillCached };
+            self.record_former_name(old, dentry, dentry_state);
         }
         self.dentries.insert(key, number, self.now);
     }
@@ -400,7 +415,7 @@ impl Nodes {
     pub fn vanished(&mut self, directory: u64, name: &str) -> bool {
         let key: DentryKey = (directory, name.into());
         let Some(dentry) = self.dentries.remove(&key) else { return false };
-        self.record_former_name(key, dentry, false);
+        self.record_former_name(key, dentry, KernelDentry::Dropped);
         true
     }
 
@@ -416,7 +431,7 @@ impl Nodes {
     /// Records that changes to the file were lost, so that its next observed version counts as the latest.
     pub fn lost(&mut self, number: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
-            node.known.content = FileId(0);
+            node.known.content = FileId::NONE;
             node.known.length = 0;
             node.cached.mark_pages_invalid();
         }

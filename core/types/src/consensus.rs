@@ -152,6 +152,13 @@ pub struct DivergedLeader {
     pub same: u64,
 }
 
+/// How sending a checkpoint to another master ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferOutcome {
+    Done,
+    Failed,
+}
+
 /// Orders and commits log records. No method blocks or reads a clock.
 pub trait Consensus: Debug + Send + Sync {
     /// Resets all state to what was recovered from the log.
@@ -212,7 +219,7 @@ pub trait Consensus: Debug + Send + Sync {
     fn campaign(&mut self);
 
     /// Reports whether sending a checkpoint to a lagging master succeeded.
-    fn on_checkpoint_sent(&mut self, master: u64, done: bool);
+    fn on_checkpoint_sent(&mut self, master: u64, outcome: TransferOutcome);
 
     /// Returns the state that [`Consensus::begin`] must restore after a crash. Its writes may still be in
     /// flight.
@@ -312,7 +319,7 @@ impl Consensus for SingleMaster {
 
     fn campaign(&mut self) {}
 
-    fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
+    fn on_checkpoint_sent(&mut self, _: u64, _: TransferOutcome) {}
 
     fn persistent_state(&self) -> PersistentState {
         let SingleMaster { last: _, entries, handed_out, durable: _ } = self;

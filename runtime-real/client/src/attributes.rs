@@ -135,5 +135,5 @@ impl Cluster {
 
 /// Whether the master supports requests by id, and with them extended attributes.
 pub(crate) fn has_id(file: &FileStatus) -> bool {
-    file.node.0 != 0
+    file.node.non_zero().is_some()
 }

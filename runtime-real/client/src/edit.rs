@@ -39,6 +39,18 @@ const MAX_RETRIES: u32 = 5;
 /// are visible.
 const STATUS_TTL: Duration = Duration::from_secs(1);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadAttempt {
+    Retry,
+    First,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum BufferChange {
+    Added,
+    Removed,
+}
+
 /// Options for opening a file for editing, returned by [`Cluster::edit`]. Await it to open the file.
 #[derive(Clone, Debug)]
 #[must_use = "nothing happens until it is awaited"]
@@ -122,7 +134,7 @@ impl File {
             let text = format!("{:?} is a link, a device, a pipe or a socket", status.path);
             return Err(ClientError::Master(MasterError::InvalidArgument(text)));
         }
-        if status.node.0 == 0 {
+        if status.node.non_zero().is_none() {
             let text = "the masters run an earlier release that does not support editing files";
             return Err(ClientError::Master(MasterError::Protocol(text.into())));
         }
@@ -237,8 +249,8 @@ impl State {
     }
 
     /// Updates `unsent` after data was added to or removed from the buffer.
-    fn update_unsent(&mut self, is_written: bool) {
-        if is_written {
+    fn update_unsent(&mut self, change: BufferChange) {
+        if change == BufferChange::Added {
             self.unsent =
                 Some((self.unsent.map_or_else(Instant::now, |(since, _)| since), self.clock.system_time()));
         }
@@ -302,7 +314,7 @@ impl File {
             let mut state = self.state();
             state.check()?;
             buffer_write(&mut state.write_buffer);
-            state.update_unsent(true);
+            state.update_unsent(BufferChange::Added);
             state.write_buffer.weight() > 0
         };
         if is_full { self.sync().await } else { Ok(()) }
@@ -346,7 +358,7 @@ impl File {
     pub fn discard(&mut self) {
         let mut state = self.state();
         state.write_buffer = WriteBuffer::default();
-        state.update_unsent(false);
+        state.update_unsent(BufferChange::Removed);
     }
 
     /// Returns the file's length in bytes, including writes through this `File`.
@@ -405,11 +417,12 @@ impl File {
         let mut guard = None;
         loop {
             let began = Instant::now();
-            let read = match self.reader(retries > 0).await {
-                Ok(reader) => self.read_with_read_ahead(&reader, offset, length).await,
-                Err(error @ ClientError::Timeout(_)) => return Err(error),
-                Err(error) => Err(error),
-            };
+            let read =
+                match self.reader(if retries > 0 { ReadAttempt::Retry } else { ReadAttempt::First }).await {
+                    Ok(reader) => self.read_with_read_ahead(&reader, offset, length).await,
+                    Err(error @ ClientError::Timeout(_)) => return Err(error),
+                    Err(error) => Err(error),
+                };
             match read {
                 // The content changed during the read.
                 Err(ClientError::Stale(_) | ClientError::Master(MasterError::NotFound(_)))
@@ -439,13 +452,13 @@ impl File {
     }
 
     /// Returns a reader of the current content.
-    async fn reader(&self, is_retry: bool) -> Result<Arc<FileReader>> {
+    async fn reader(&self, attempt: ReadAttempt) -> Result<Arc<FileReader>> {
         let mut cached = self.reader.lock().await;
-        if is_retry || self.state().refreshed_at.elapsed() >= STATUS_TTL {
+        if attempt == ReadAttempt::Retry || self.state().refreshed_at.elapsed() >= STATUS_TTL {
             match self.fetch_version().await {
                 // Another client deleted or replaced the file. The old content stays readable while the trash
                 // retains it.
-                Err(ClientError::Master(MasterError::NotFound(_))) if !is_retry => {
+                Err(ClientError::Master(MasterError::NotFound(_))) if attempt == ReadAttempt::First => {
                     self.state().refreshed_at = Instant::now();
                 }
                 result => drop(result?),

@@ -11,6 +11,13 @@ use super::{Boxed, Cluster, Result};
 /// The permission bits of a sticky, world-writable directory.
 const WORLD_WRITABLE_AND_STICKY: u16 = 0o1002;
 
+/// Which symbolic links are followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Links {
+    OnlyTrusted,
+    All,
+}
+
 /// Splits a path before the first `..` that follows a name.
 fn split_at_parent_component(target_path: &str) -> (&str, Option<&str>) {
     let mut at = 0;
@@ -38,18 +45,18 @@ impl Cluster {
     /// Resolves all symbolic links in a path, like `realpath`. Components that are missing or inaccessible
     /// are left as written. An absolute link target starts at the cluster's root.
     pub async fn real_path(&self, path: impl Into<String>) -> Result<String> {
-        self.resolved(path.into(), false).await
+        self.resolved(path.into(), Links::All).await
     }
 
     /// Like [`Cluster::real_path`], for a path that is about to be modified. Rejects a link that another user
     /// created in a sticky, world-writable directory such as `/`, because it could redirect the change to the
     /// caller's own files. This matches Linux's `fs.protected_symlinks`.
     pub async fn trusted_path(&self, path: impl Into<String>) -> Result<String> {
-        self.resolved(path.into(), true).await
+        self.resolved(path.into(), Links::OnlyTrusted).await
     }
 
-    fn resolved(&self, original: String, check_trust: bool) -> Boxed<'_, String> {
-        Box::pin(self.resolve(original, check_trust))
+    fn resolved(&self, original: String, links: Links) -> Boxed<'_, String> {
+        Box::pin(self.resolve(original, links == Links::OnlyTrusted))
     }
 
     async fn resolve(&self, original: String, check_trust: bool) -> Result<String> {

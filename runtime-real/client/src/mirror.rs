@@ -18,6 +18,12 @@ use super::{Cluster, Result};
 /// Under a bandwidth limit, the target records the progress about this often.
 const BATCH_SECONDS: u64 = 2;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CycleKind {
+    Resync,
+    Incremental,
+}
+
 /// Keeps a standby equal to snapshots of a source directory. Both clients must be root.
 #[derive(Clone, Debug)]
 pub struct Mirror {
@@ -86,7 +92,7 @@ impl Mirror {
         &self,
         on_progress: impl FnMut(&MirrorProgress),
     ) -> std::result::Result<CycleReport, MirrorError> {
-        self.cycle(false, on_progress).await
+        self.cycle(CycleKind::Incremental, on_progress).await
     }
 
     /// Runs a cycle that compares the whole standby with the source and sends what differs. It needs no
@@ -98,7 +104,7 @@ impl Mirror {
         &self,
         on_progress: impl FnMut(&MirrorProgress),
     ) -> std::result::Result<CycleReport, MirrorError> {
-        self.cycle(true, on_progress).await
+        self.cycle(CycleKind::Resync, on_progress).await
     }
 
     /// Compares the published snapshot with the source's, byte by byte, and changes nothing.
@@ -119,7 +125,7 @@ impl Mirror {
 
     async fn cycle(
         &self,
-        resync: bool,
+        kind: CycleKind,
         on_progress: impl FnMut(&MirrorProgress),
     ) -> std::result::Result<CycleReport, MirrorError> {
         let paced = Paced::new(&self.source.0, self.bytes_per_second);
@@ -130,7 +136,7 @@ impl Mirror {
         let batch_bytes = self.bytes_per_second.map(|rate| rate.get().saturating_mul(BATCH_SECONDS));
         let options = CycleOptions {
             mirror: self.options,
-            resync,
+            resync: kind == CycleKind::Resync,
             spares_history: self.spares_history,
             batch_bytes,
             patterns,

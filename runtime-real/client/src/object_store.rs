@@ -32,6 +32,12 @@ const MAX_DELETES_IN_FLIGHT: usize = 16;
 /// How many times to retry when a file is replaced between reading its attributes and opening it.
 const ATTEMPTS: usize = 10;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IfExists {
+    Replace,
+    Fail,
+}
+
 /// An object store backed by a directory of a Cairn cluster.
 #[derive(Clone, Debug)]
 pub struct CairnStore {
@@ -84,9 +90,9 @@ impl CairnStore {
         result.map_err(|error| to_store_error(location, error))
     }
 
-    async fn create(&self, location: &Path, replace: bool) -> object_store::Result<FileWriter> {
+    async fn create(&self, location: &Path, if_exists: IfExists) -> object_store::Result<FileWriter> {
         let path = self.path(location);
-        let create = || -> CreateFile { self.cluster.create(&path).replace(replace) };
+        let create = || -> CreateFile { self.cluster.create(&path).replace(if_exists == IfExists::Replace) };
         self.with_parents(location, || create().into_future()).await
     }
 
@@ -209,7 +215,8 @@ impl ObjectStore for CairnStore {
             PutMode::Update(_) => return Err(not_implemented("put_opts with a specific version")),
         };
         let to_store_error = |error| to_store_error(location, error);
-        let mut writer = self.create(location, replace).await?;
+        let mut writer =
+            self.create(location, if replace { IfExists::Replace } else { IfExists::Fail }).await?;
         for bytes in payload {
             writer.write_bytes(bytes).await.map_err(to_store_error)?;
         }
@@ -222,7 +229,7 @@ impl ObjectStore for CairnStore {
         options: PutMultipartOptions,
     ) -> object_store::Result<Box<dyn MultipartUpload>> {
         reject_attributes(&options.attributes, "put_multipart_opts")?;
-        let writer = self.create(location, true).await?;
+        let writer = self.create(location, IfExists::Replace).await?;
         let (steps, receiver) = mpsc::unbounded_channel();
         tokio::spawn(write(writer, receiver));
         Ok(Box::new(Upload { location: location.clone(), steps }))

@@ -24,6 +24,13 @@ pub(crate) const PUBLIC_BIT: u16 = 0o4000;
 /// The mode of an object that all users may read.
 const SHARED_MODE: u16 = 0o644;
 
+/// Whether anonymous users may list a public bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PublicListing {
+    Denied,
+    Allowed,
+}
+
 /// How a new object gets its permissions. A default ACL of its directory limits each mode.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum NewMode {
@@ -149,7 +156,8 @@ impl User {
         if !is_public && bucket_mode_for(Some(acl)).is_none() {
             return Err(s3_error!(InvalidArgument, "the ACL {acl} does not apply to buckets"));
         }
-        change_public(&self.cluster, self.root.path(), bucket, is_public, is_public)
+        let listing = if is_public { PublicListing::Denied } else { PublicListing::Allowed };
+        change_public(&self.cluster, self.root.path(), bucket, is_public, listing)
             .await
             .map_err(to_s3_error)?;
         if !is_public {
@@ -173,7 +181,7 @@ pub async fn set_public(
     bucket: &str,
     public: bool,
 ) -> cairn_client::Result<()> {
-    change_public(cluster, root, bucket, public, false).await
+    change_public(cluster, root, bucket, public, PublicListing::Allowed).await
 }
 
 async fn change_public(
@@ -181,7 +189,7 @@ async fn change_public(
     root: &str,
     bucket: &str,
     public: bool,
-    unlisted: bool,
+    listing: PublicListing,
 ) -> cairn_client::Result<()> {
     let path = Root::new(root).bucket(bucket);
     let status = cluster.stat(&path).await?;
@@ -202,7 +210,9 @@ async fn change_public(
         // Remove the permissions that making the bucket public had added.
         (status.mode & !PUBLIC_BIT & !(SHARED_BITS & !metadata.private_mode.unwrap_or(SHARED_BITS)), None)
     };
-    let text = ObjectMetadata { public, private_mode, unlisted, ..metadata }.text();
+    let text =
+        ObjectMetadata { public, private_mode, unlisted: listing == PublicListing::Denied, ..metadata }
+            .text();
     // The earlier mode is recorded before it is widened, or a concurrent call would record the wider one.
     if !public {
         cluster.chmod(&path, mode).await?;

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
 use cairn_core_types::message::{MasterReply, MasterRequest};
+use cairn_core_types::page::EntryPage;
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
@@ -19,6 +20,13 @@ use crate::ttl_cache::TtlCache;
 pub(crate) const PAGE: u32 = 1_000;
 
 pub(crate) type ApiResult<T> = S3Result<S3Response<T>>;
+
+/// Whether a bucket's policy lets everyone read an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicyAccess {
+    Public,
+    Restricted,
+}
 
 pub(crate) fn respond<T>(output: T) -> ApiResult<T> {
     Ok(S3Response::new(output))
@@ -129,19 +137,19 @@ impl User {
         &self,
         directory: &str,
         after: Option<&str>,
-    ) -> S3Result<(Vec<FileStatus>, bool)> {
+    ) -> S3Result<EntryPage<FileStatus>> {
         let request =
             MasterRequest::List { path: directory.to_owned(), after: after.map(str::to_owned), limit: PAGE };
         match self.cluster.master(request).await {
-            Ok(MasterReply::Entries { entries, more }) => Ok((entries, more)),
+            Ok(MasterReply::Entries { entries, more }) => Ok(EntryPage { entries, more }),
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
-                Ok((Vec::new(), false))
+                Ok(EntryPage::EMPTY)
             }
             // One private directory must not fail every listing of a shared bucket, and S3 has no partial
             // success.
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {
                 warn_of_omission(&self.name, directory);
-                Ok((Vec::new(), false))
+                Ok(EntryPage::EMPTY)
             }
             Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
             Err(error) => Err(s3_error_for(error, "")),
@@ -161,8 +169,8 @@ impl User {
 
 #[async_trait]
 impl Directories for User {
-    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
-        let (mut entries, more) = self.read_directory(directory, after).await?;
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>> {
+        let EntryPage { mut entries, more } = self.read_directory(directory, after).await?;
         for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {
             let link = format!("{directory}/{}", entry.path);
             if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await {
@@ -170,7 +178,7 @@ impl Directories for User {
                 entry.path = name;
             }
         }
-        Ok((entries, more))
+        Ok(EntryPage { entries, more })
     }
 
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {
@@ -277,11 +285,7 @@ pub(crate) fn owner(name: &str) -> Owner {
 }
 
 /// Returns the ACL that best approximates the permission bits of a bucket, or of an object in it.
-pub(crate) fn grants(
-    bucket: &FileStatus,
-    object: Option<&FileStatus>,
-    is_public_by_policy: bool,
-) -> Vec<Grant> {
+pub(crate) fn grants(bucket: &FileStatus, object: Option<&FileStatus>, policy: PolicyAccess) -> Vec<Grant> {
     let status = object.unwrap_or(bucket);
     let grant = |kind, permission, name: Option<&String>, uri| {
         let id = name.cloned();
@@ -290,9 +294,12 @@ pub(crate) fn grants(
         Grant { grantee: Some(grantee), permission: Some(Permission::from_static(permission)) }
     };
     let mut grants = vec![grant(Type::CANONICAL_USER, Permission::FULL_CONTROL, Some(&status.owner), None)];
-    if status.mode & READ != 0 && (bucket.mode & SEARCH != 0 || is_public_by_policy) {
-        let group =
-            if is_public_bucket(bucket) || is_public_by_policy { "AllUsers" } else { "AuthenticatedUsers" };
+    if status.mode & READ != 0 && (bucket.mode & SEARCH != 0 || policy == PolicyAccess::Public) {
+        let group = if is_public_bucket(bucket) || policy == PolicyAccess::Public {
+            "AllUsers"
+        } else {
+            "AuthenticatedUsers"
+        };
         let uri = format!("http://acs.amazonaws.com/groups/global/{group}");
         grants.insert(0, grant(Type::GROUP, Permission::READ, None, Some(uri)));
     }

@@ -21,11 +21,12 @@ use crate::objects::listing::{Directories as _, ListQuery};
 use crate::objects::{copying, deleting, reading, writing};
 use crate::permissions::is_public_bucket;
 use crate::responses::{
-    ApiResult, Encoding, ONLY_VERSION, bytes, grants, only_version, owner, parts_of, read_token, respond,
-    tag_set,
+    ApiResult, Encoding, ONLY_VERSION, PolicyAccess, bytes, grants, only_version, owner, parts_of,
+    read_token, respond, tag_set,
 };
 use crate::store::{Store, set_mode};
 use crate::uploads;
+use cairn_core_types::page::EntryPage;
 
 /// The maximum number of buckets in one page.
 const MAX_BUCKETS: i32 = 10_000;
@@ -83,7 +84,7 @@ impl S3 for Store {
         let mut more = true;
         while more && buckets.len() <= max {
             let entries;
-            (entries, more) = user.page(self.root.path(), after.as_deref()).await?;
+            EntryPage { entries, more } = user.page(self.root.path(), after.as_deref()).await?;
             after = entries.last().map(|last| last.path.clone()).or(after);
             // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
@@ -119,7 +120,7 @@ impl S3 for Store {
         let user = User::of(&req.extensions)?;
         let status = user.bucket(&req.input.bucket).await?;
         respond(GetBucketAclOutput {
-            grants: Some(grants(&status, None, false)),
+            grants: Some(grants(&status, None, PolicyAccess::Restricted)),
             owner: Some(owner(&status.owner)),
         })
     }
@@ -128,7 +129,8 @@ impl S3 for Store {
         let user = User::of(&req.extensions)?;
         let (status, _) = user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
         let is_public = user.is_public_by_policy(&req.input.key);
-        let grants = Some(grants(&user.bucket(&req.input.bucket).await?, Some(&status), is_public));
+        let policy = if is_public { PolicyAccess::Public } else { PolicyAccess::Restricted };
+        let grants = Some(grants(&user.bucket(&req.input.bucket).await?, Some(&status), policy));
         respond(GetObjectAclOutput {
             grants,
             owner: Some(owner(&status.owner)),

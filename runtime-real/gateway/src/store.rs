@@ -39,6 +39,13 @@ pub(crate) const ATTEMPTS: usize = 8;
 /// The mode of the directory that holds the users' private directories.
 pub(crate) const USERS_MODE: u16 = 0o711;
 
+/// Whether a purge may remove a directory that is not empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PurgeScope {
+    Tree,
+    Entry,
+}
+
 /// The context that all requests share. The gateway has no persistent state of its own.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
@@ -292,8 +299,8 @@ impl User {
     }
 
     /// Permanently deletes one of the gateway's temporary files. If that fails, a later sweep removes it.
-    pub(crate) async fn discard(&self, path: &str, recursive: bool) {
-        let _ = purge(&self.cluster, path, recursive).await;
+    pub(crate) async fn discard(&self, path: &str, scope: PurgeScope) {
+        let _ = purge(&self.cluster, path, scope).await;
     }
 }
 
@@ -358,8 +365,10 @@ pub(crate) async fn make_internal_directory(
 }
 
 /// Deletes a path permanently, bypassing the trash. Returns whether it existed.
-pub(crate) async fn purge(cluster: &Cluster, path: &str, recursive: bool) -> cairn_client::Result<bool> {
-    let Some(entry) = if_exists(cluster.delete(path, recursive).await)? else { return Ok(false) };
+pub(crate) async fn purge(cluster: &Cluster, path: &str, scope: PurgeScope) -> cairn_client::Result<bool> {
+    let Some(entry) = if_exists(cluster.delete(path, scope == PurgeScope::Tree).await)? else {
+        return Ok(false);
+    };
     cluster.purge_trash(&[entry]).await.map(|()| true)
 }
 

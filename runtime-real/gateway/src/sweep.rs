@@ -12,7 +12,7 @@ use crate::lifecycle::DAY_MS;
 use crate::metadata::{ObjectMetadata, Upload};
 use crate::names::is_bucket;
 use crate::permissions::migrate_public_buckets;
-use crate::store::{Store, USERS_MODE, entries, make_internal_directory, purge};
+use crate::store::{PurgeScope, Store, USERS_MODE, entries, make_internal_directory, purge};
 use crate::uploads::parts::{PARTS, now_ms};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
@@ -44,7 +44,7 @@ impl Store {
         let is_old = |status: &FileStatus| status.modified.0 + ABANDONED_AFTER_MS <= now_ms();
         for directory in LEGACY_DIRECTORIES.map(|name| self.root.internal(name)) {
             for status in entries(&self.cluster, &directory).await?.iter().filter(|status| is_old(status)) {
-                purge(&self.cluster, &format!("{directory}/{}", status.path), true).await?;
+                purge(&self.cluster, &format!("{directory}/{}", status.path), PurgeScope::Tree).await?;
             }
         }
         for home in entries(&self.cluster, &users).await? {
@@ -69,7 +69,7 @@ impl Store {
                     is_old(&status)
                 };
                 if is_abandoned {
-                    purge(&self.cluster, &path, true).await?;
+                    purge(&self.cluster, &path, PurgeScope::Tree).await?;
                 }
             }
         }

@@ -187,7 +187,7 @@ async fn mounted_directory(cluster: &Cluster, path: &str) -> Result<FileStatus, 
     let path = if path.is_empty() { "/" } else { path };
     match cluster.stat(path).await? {
         root if !root.directory => Err(MountError::NotADirectory(path.to_owned())),
-        root if root.node.0 == 0 => Err(MountError::Outdated),
+        root if root.node.non_zero().is_none() => Err(MountError::Outdated),
         root => Ok(root),
     }
 }

@@ -25,6 +25,12 @@ appended/       data that belongs at the end of the file with the same path
 Delete this directory when you no longer need it.
 ";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WriteMode {
+    Append,
+    Positioned,
+}
+
 /// Where a mount at `mount_point` creates rescue directories, in order of preference. A place inside the
 /// mount could not be written.
 pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf> {
@@ -84,39 +90,39 @@ fn fill(directory: &Path, unsent: &Unsent, path_of: &dyn Fn(&Location) -> String
     }
     for (number, (path, file)) in files.into_iter().enumerate() {
         let folder = if file.is_complete() { "complete" } else { "partial" };
-        let mut open = |folder: &str, append| {
-            open_below(&directory.join(folder), &path, append).or_else(|_| {
+        let mut open = |folder: &str, mode| {
+            open_below(&directory.join(folder), &path, mode).or_else(|_| {
                 // The cluster path may be too long here, or lead through a file that was saved before.
                 let fallback_name = format!("file-{number}-{}", file.location.base.0);
                 journal += &format!("{:?}: saved as {folder}/{fallback_name}\n", name::printable(&path));
-                open_below(&directory.join(folder), &fallback_name, append)
+                open_below(&directory.join(folder), &fallback_name, mode)
             })
         };
         let (positioned, appended): (Vec<_>, Vec<_>) =
             file.writes.iter().partition(|(offset, _)| offset.is_some());
         if !positioned.is_empty() {
-            let copy = open(folder, false)?;
+            let copy = open(folder, WriteMode::Positioned)?;
             positioned
                 .iter()
                 .try_for_each(|(offset, data)| copy.write_all_at(data, offset.unwrap_or_default()))?;
         }
         if !appended.is_empty() {
-            let mut copy = open("appended", true)?;
+            let mut copy = open("appended", WriteMode::Append)?;
             appended.iter().try_for_each(|(_, data)| copy.write_all(data))?;
         }
     }
-    open_below(directory, "operations.txt", true)?.write_all(journal.as_bytes())?;
+    open_below(directory, "operations.txt", WriteMode::Append)?.write_all(journal.as_bytes())?;
     Ok(rustix::fs::syncfs(File::open(directory)?)?)
 }
 
 /// Opens a file for writing. Only plain names of `path` count, so it stays below `top`.
-fn open_below(top: &Path, path: &str, append: bool) -> io::Result<File> {
+fn open_below(top: &Path, path: &str, mode: WriteMode) -> io::Result<File> {
     let path = name::unescape(path);
     let names =
         Path::new(OsStr::from_bytes(&path)).components().filter(|part| matches!(part, Component::Normal(_)));
     let path = top.join(names.collect::<PathBuf>());
     std::fs::create_dir_all(path.parent().unwrap_or(top))?;
-    OpenOptions::new().write(true).append(append).create(true).truncate(false).open(path)
+    OpenOptions::new().write(true).append(mode == WriteMode::Append).create(true).truncate(false).open(path)
 }
 
 #[cfg(test)]

@@ -58,11 +58,11 @@ fn entries(catalog: &Catalog, path: &str) -> Result<Vec<FileStatus>, String> {
     let mut entries: Vec<FileStatus> = Vec::new();
     loop {
         let after = entries.last().map(|entry| entry.path.as_str());
-        let (page, has_more) = catalog
+        let page = catalog
             .list(&root(), path, after, u32::MAX)
             .map_err(|error| format!("cannot list {path}: {error}"))?;
-        entries.extend(page);
-        if !has_more {
+        entries.extend(page.entries);
+        if !page.more {
             return Ok(entries);
         }
     }

@@ -31,7 +31,7 @@ fn run_on(servers: usize, scenario: impl AsyncFnOnce(Fixture) + Send + 'static) 
 fn open_tail(fixture: &Fixture) -> (ChunkId, Vec<String>) {
     let find = |leader: &Master| {
         let catalog = leader.catalog();
-        let (_, chunk) = catalog.tails_after(FileId(0)).next()?;
+        let (_, chunk) = catalog.open_tails().next()?;
         let name = |member: &Member| {
             catalog
                 .places()

@@ -4,6 +4,7 @@ use alloc::string::{String, ToString};
 
 use super::Plan;
 use crate::acls::SetAcl;
+use crate::changes::{DeleteScope, MissingParents};
 use crate::changes::{NewAttributes, RenameArgs, Retention};
 use crate::command::Change;
 use crate::delegations::Steps;
@@ -103,7 +104,8 @@ impl Catalog {
             }
             Change::PurgeTrash { identity, entries } => self.prepare_purge(identity, entries),
             Change::Mkdir { identity, path, parents, mode } => {
-                self.prepare_mkdir(identity, path, *parents, *mode)
+                let missing_parents = if *parents { MissingParents::Create } else { MissingParents::Fail };
+                self.prepare_mkdir(identity, path, missing_parents, *mode)
             }
             Change::Chmod { identity, path, mode } => self.prepare_chmod(identity, path, *mode),
             Change::Chown { identity, path, owner, group } => {
@@ -118,7 +120,8 @@ impl Catalog {
                 self.prepare_concat(identity, sources, destination, *undelete_ms)
             }
             Change::Delete { identity, path, recursive, undelete_ms } => {
-                self.prepare_delete(identity, path, *recursive, *undelete_ms)
+                let scope = if *recursive { DeleteScope::Tree } else { DeleteScope::Entry };
+                self.prepare_delete(identity, path, scope, *undelete_ms)
             }
             Change::DeleteFiles { identity, files, undelete_ms } => {
                 Ok(Plan::DeleteFiles(DeleteFiles { identity, files, undelete_ms: *undelete_ms }))
@@ -211,7 +214,7 @@ impl Catalog {
                 self.prepare_set_class(identity, path, *keeping, None)
             }
             Change::SetCold { identity, path, replicas, after_ms, at_once } => {
-                let before = if *at_once { self.next_chunk() } else { ChunkId(0) };
+                let before = if *at_once { self.next_chunk() } else { ChunkId::MIN };
                 self.prepare_set_cold(identity, path, *replicas, ColdAge { after_ms: *after_ms, before })
             }
             Change::BeginStripe { data, parity } => self.prepare_begin_stripe(data, *parity),
@@ -303,7 +306,7 @@ impl Catalog {
     }
 
     fn prepare_format<'a>(&self, cluster: ClusterId) -> Result<Plan<'a>, MasterError> {
-        if self.applied > 1 || self.cluster != ClusterId(0) {
+        if self.applied > 1 || self.cluster.non_zero().is_some() {
             return Err(MasterError::Protocol(String::from("only the first record of a log can format it")));
         }
         Ok(Plan::Format(cluster))

@@ -3,7 +3,7 @@
 //! the class that applied to it until then stays with it as a *floor*: classes above the node can raise its
 //! redundancy, but not lower it. The floor ends when the owner or root moves the node or sets its class.
 
-use super::max_keeping;
+use super::max_setting;
 use super::resolve::{NameClass, default_class};
 use crate::Catalog;
 use crate::apply::Plan;
@@ -39,7 +39,7 @@ impl Floor {
     /// The floor that satisfies both.
     pub(super) fn and(self, other: Floor) -> Floor {
         Floor {
-            class: self.class.into_iter().chain(other.class).reduce(max_keeping),
+            class: self.class.into_iter().chain(other.class).reduce(max_setting),
             includes_default: self.includes_default || other.includes_default,
         }
     }
@@ -207,7 +207,7 @@ impl Catalog {
         }
         let replicas = self.default_replicas(to);
         let current =
-            self.resolve_class(to, replicas).0.map_or(default_class(replicas), |(_, current)| current);
-        max_keeping(keeping, current) == keeping
+            self.resolve_class(to, replicas).class.map_or(default_class(replicas), |(_, current)| current);
+        max_setting(keeping, current) == keeping
     }
 }

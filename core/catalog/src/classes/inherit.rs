@@ -7,6 +7,13 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{ClassSetting, StorageOptions};
 
+/// Who has moved a file onto another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mover {
+    OwnerOrRoot,
+    OtherUser,
+}
+
 impl Catalog {
     /// Returns the class that is set on the file at `path`, which a new file there may take over.
     pub(super) fn class_of_replaced(&self, path: &str) -> Option<ClassSetting> {
@@ -18,12 +25,11 @@ impl Catalog {
 
     /// Passes the class that was set on `from` to the file `to`, which has replaced it.
     pub(crate) fn inherit_class(&mut self, from: FileId, to: FileId) {
-        self.inherit_class_from(from, to, true);
+        self.inherit_class_from(from, to, Mover::OwnerOrRoot);
     }
 
-    /// As [`Catalog::inherit_class`]. `is_by_owner` is false if a user other than its owner or root has moved
-    /// the file there.
-    pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, is_by_owner: bool) {
+    /// As [`Catalog::inherit_class`], for a file that `mover` has moved there.
+    pub(crate) fn inherit_class_from(&mut self, from: FileId, to: FileId, mover: Mover) {
         // A class is set on a file. Only earlier levels passed it to a hard link.
         let file = |name| {
             if self.rules.level >= levels::CLASS_INHERITANCE {
@@ -35,7 +41,7 @@ impl Catalog {
         let source = |id: FileId| Some((id, *self.classes.assigned.get(&id)?));
         let to = file(to);
         if let Some((from, keeping)) = source(file(from)).or_else(|| source(from))
-            && self.may_inherit(from, keeping, to, is_by_owner)
+            && self.may_inherit(from, keeping, to, mover == Mover::OwnerOrRoot)
         {
             self.copy_class(from, to);
         }

@@ -3,7 +3,7 @@
 
 use alloc::collections::BTreeMap;
 
-use super::{max_keeping, target_if_in_snapshot};
+use super::{max_setting, target_if_in_snapshot};
 use crate::Catalog;
 use crate::names::node::Node;
 use cairn_core_types::id::{ChunkId, FileId};
@@ -47,14 +47,14 @@ pub struct SharedDemand {
 impl SharedDemand {
     pub(super) fn add_file(&mut self, requirement: Requirement) {
         let (first, highest) = self.files.get_or_insert((requirement, requirement.keeping));
-        *highest = max_keeping(*highest, requirement.keeping);
+        *highest = max_setting(*highest, requirement.keeping);
         self.has_other_storage |= first.storage() != requirement.storage();
         self.has_other_key |= first.key != requirement.key;
         self.wants_cold |= requirement.keeping.class == StorageClass::Cold;
     }
 
     pub(super) fn hold(&mut self, keeping: ClassSetting) {
-        self.held = Some(self.held.map_or(keeping, |held| max_keeping(held, keeping)));
+        self.held = Some(self.held.map_or(keeping, |held| max_setting(held, keeping)));
     }
 
     /// The least that satisfies all users. Deleted files and packs count like snapshots: they allow erasure
@@ -76,12 +76,12 @@ impl SharedDemand {
 impl Catalog {
     /// The pack key of a file, or of new files in a directory.
     pub fn pack_key(&self, id: FileId) -> PackKey {
-        self.keeping_for(id).map_or_else(PackKey::default, |keeping| self.class_key(id, keeping))
+        self.setting_for(id).map_or_else(PackKey::default, |keeping| self.class_key(id, keeping))
     }
 
     /// The key of a file that is to be stored as `keeping` says.
     pub(super) fn class_key(&self, id: FileId, keeping: ClassSetting) -> PackKey {
-        let age = || Some(self.classes.ages.assigned.get(&self.resolve_class(id, 0).0?.0)?.after_ms);
+        let age = || Some(self.classes.ages.assigned.get(&self.resolve_class(id, 0).class?.0)?.after_ms);
         let age = if keeping.class == StorageClass::Cold { age() } else { None };
         PackKey::of_class(keeping, age.unwrap_or(0))
     }
@@ -122,7 +122,7 @@ impl Catalog {
     /// The first chunk of a cold file that is too young for erasure coding; `None` for a file of another
     /// class.
     pub fn first_young_chunk(&self, id: FileId, now: UnixMs) -> Option<ChunkId> {
-        let keeping = self.keeping_for(id).filter(|keeping| keeping.class == StorageClass::Cold)?;
+        let keeping = self.setting_for(id).filter(|keeping| keeping.class == StorageClass::Cold)?;
         Some(self.demand_of(id, keeping, now).first_young_chunk)
     }
 

@@ -4,7 +4,7 @@
 use alloc::vec::Vec;
 
 use super::floors::Floor;
-use super::{max_keeping, target_if_in_snapshot};
+use super::{max_setting, target_if_in_snapshot};
 use crate::Catalog;
 use crate::names::namespace::{NOWHERE, ROOT};
 use crate::names::node::Node;
@@ -14,6 +14,13 @@ use cairn_core_types::message::{ClassSetting, StorageClass};
 
 /// A class, and the file or directory that it comes from.
 pub(crate) type Source = (FileId, ClassSetting);
+
+pub(crate) struct ResolvedClass {
+    /// `None` is the default class.
+    pub(crate) class: Option<Source>,
+    /// Whether a path leads to the node.
+    pub(crate) is_reachable: bool,
+}
 
 /// What the path of one name contributes.
 #[derive(Clone, Copy)]
@@ -34,13 +41,13 @@ pub(super) fn default_class(replicas: u8) -> ClassSetting {
 }
 
 impl Catalog {
-    /// The class that applies to a file or directory, and whether a path leads to it. `None` is the default
-    /// class, which has `default_replicas`. Callers that need only the medium may pass 0.
-    pub(crate) fn resolve_class(&self, id: FileId, default_replicas: u8) -> (Option<Source>, bool) {
+    /// The class that applies to a file or directory. The default class has `default_replicas`. Callers that
+    /// need only the medium may pass 0.
+    pub(crate) fn resolve_class(&self, id: FileId, default_replicas: u8) -> ResolvedClass {
         let default = default_class(default_replicas);
         if self.namespace.links_of(id).next().is_none() {
             let name = self.name_class(id, id);
-            return (self.with_floor(name, default), name.is_reachable);
+            return ResolvedClass { class: self.with_floor(name, default), is_reachable: name.is_reachable };
         }
         let names = self.name_classes(id);
         let is_reachable = names.iter().any(|name| name.is_reachable);
@@ -51,22 +58,22 @@ impl Catalog {
             // replicas.
             let chosen =
                 classes.max_by_key(|class| rank(class.map_or(default_class(0), |(_, keeping)| keeping)));
-            return (chosen.flatten(), is_reachable);
+            return ResolvedClass { class: chosen.flatten(), is_reachable };
         }
         let combined =
-            classes.clone().map(|class| class.map_or(default, |(_, keeping)| keeping)).reduce(max_keeping);
+            classes.clone().map(|class| class.map_or(default, |(_, keeping)| keeping)).reduce(max_setting);
         if combined == Some(default) && classes.clone().any(|class| class.is_none()) {
-            return (None, is_reachable);
+            return ResolvedClass { class: None, is_reachable };
         }
         let source = classes.flatten().max_by_key(|(_, keeping)| rank(*keeping));
-        (source.map(|(source, _)| source).zip(combined), is_reachable)
+        ResolvedClass { class: source.map(|(source, _)| source).zip(combined), is_reachable }
     }
 
     /// The files and directories whose `cold` settings decide when the chunks of a cold file are
     /// erasure-coded.
     pub(super) fn cold_sources(&self, id: FileId) -> Vec<FileId> {
         if self.rules.level < levels::CLASS_INHERITANCE {
-            return self.resolve_class(id, 0).0.into_iter().map(|(source, _)| source).collect();
+            return self.resolve_class(id, 0).class.into_iter().map(|(source, _)| source).collect();
         }
         let classes = self.name_classes(id).into_iter().filter_map(|name| name.nearest);
         classes.filter(|(_, keeping)| keeping.class == StorageClass::Cold).map(|(source, _)| source).collect()
@@ -130,10 +137,10 @@ impl Catalog {
     fn with_floor(&self, name: NameClass, default: ClassSetting) -> Option<Source> {
         let root_class = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
         let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(root_class));
-        let Some(minimum) = floors.reduce(max_keeping) else { return name.nearest };
+        let Some(minimum) = floors.reduce(max_setting) else { return name.nearest };
         match name.nearest {
             Some((source, keeping)) => Some((source, target_if_in_snapshot(keeping, minimum))),
-            None => Some((name.floor_at, max_keeping(default, minimum)))
+            None => Some((name.floor_at, max_setting(default, minimum)))
                 .filter(|(_, keeping)| *keeping != default),
         }
     }

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::packing::{Requirement, SharedDemand};
-use super::{max_keeping, options_under_class, target_if_in_snapshot};
+use super::{max_setting, options_under_class, target_if_in_snapshot};
 use crate::command::TargetChange;
 use crate::files::chunks::{Chunk, Owner};
 use crate::files::file::{Extent, File};
@@ -19,6 +19,14 @@ use cairn_core_types::time::UnixMs;
 /// A cache of each file's requirements. `None` means that the id is not a file, and `Some(None)` that the
 /// file's chunks must stay as they are.
 type Demands = BTreeMap<FileId, Option<Option<Demand>>>;
+
+/// The result of [`Catalog::matches_class`].
+#[derive(Debug)]
+pub struct ClassCheck {
+    pub matches: bool,
+    /// The number of nodes and extents examined.
+    pub cost: usize,
+}
 
 /// What a file requires of its chunks.
 #[derive(Clone, Copy)]
@@ -35,7 +43,7 @@ impl Demand {
         let is_old =
             chunk.class == StorageClass::Cold || id < self.first_young_chunk && chunk.open().is_none();
         let class = if is_old { self.keeping.class } else { self.keeping.class.before_encoding() };
-        chunk.clamp_keeping(ClassSetting { class, ..self.keeping })
+        chunk.clamp_setting(ClassSetting { class, ..self.keeping })
     }
 }
 
@@ -109,10 +117,12 @@ impl Catalog {
             } else {
                 self.replication_target_of(id, &chunk, now, &mut demands)
             };
-            let goal = match chunk.is_partially_referenced {
-                true => max_keeping(required, chunk.keeping()),
-                false if self.may_be_in_snapshot(id) => target_if_in_snapshot(required, chunk.keeping()),
-                false => required,
+            let goal = if chunk.is_partially_referenced {
+                max_setting(required, chunk.keeping())
+            } else if self.may_be_in_snapshot(id) {
+                target_if_in_snapshot(required, chunk.keeping())
+            } else {
+                required
             };
             Some(ChunkTarget { id, chunk, required, goal })
         };
@@ -166,9 +176,11 @@ impl Catalog {
         now: UnixMs,
         shared: &mut BTreeMap<ChunkId, SharedDemand>,
         mut on_lowerable: impl FnMut(TargetChange),
-    ) -> (bool, usize) {
+    ) -> ClassCheck {
         let node = self.namespace.node(id);
-        let Some(file) = node.as_ref().and_then(Node::file) else { return (true, 1) };
+        let Some(file) = node.as_ref().and_then(Node::file) else {
+            return ClassCheck { matches: true, cost: 1 };
+        };
         let Some(wanted) = self.effective_class_of(id, file) else {
             // The file's chunks must not lose redundancy while it can be restored.
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
@@ -176,7 +188,7 @@ impl Catalog {
                     shared.entry(extent.chunk).or_default().hold(chunk.keeping());
                 }
             }
-            return (true, 1 + file.extents as usize);
+            return ClassCheck { matches: true, cost: 1 + file.extents as usize };
         };
         let mut matches =
             self.options_for(id, file, wanted) == file.options && self.raised_tail(id, wanted).is_none();
@@ -191,7 +203,7 @@ impl Catalog {
                 on_lowerable(TargetChange { chunk: id, refs: chunk.refs, keeping: required });
             }
         }
-        (matches, 1 + file.extents as usize)
+        ClassCheck { matches, cost: 1 + file.extents as usize }
     }
 
     /// Raises the targets of chunks that `file` now refers to, since it may require more than their other
@@ -215,9 +227,9 @@ impl Catalog {
 
     /// Raises a chunk's target to at least `min`. Returns whether it changed.
     pub(crate) fn raise_target(&mut self, id: ChunkId, min: ClassSetting) -> bool {
-        let min = Demand { keeping: min, first_young_chunk: ChunkId(0) };
+        let min = Demand { keeping: min, first_young_chunk: ChunkId::MIN };
         self.chunk(id).is_some_and(|chunk| {
-            self.chunks.set_class_and_target(id, max_keeping(chunk.keeping(), min.of(id, &chunk)))
+            self.chunks.set_class_and_target(id, max_setting(chunk.keeping(), min.of(id, &chunk)))
         })
     }
 

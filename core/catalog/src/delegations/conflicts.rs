@@ -20,6 +20,12 @@ use cairn_core_types::message::{Edit, MasterRequest};
 use cairn_core_types::path::MAX_LINKS;
 use cairn_core_types::requests::Subject;
 
+/// The deepest existing node on a path.
+pub(crate) struct Deepest {
+    pub(crate) node: FileId,
+    pub(crate) is_last_component: bool,
+}
+
 /// Collects the delegated directories that a request touches.
 struct ConflictCheck<'a> {
     catalog: &'a Catalog,
@@ -37,7 +43,7 @@ impl ConflictCheck<'_> {
     }
 
     fn path(&mut self, path: &str) {
-        self.file(self.catalog.deepest_at(path).0);
+        self.file(self.catalog.deepest_at(path).node);
     }
 
     /// Like `path`, but also follows symbolic links at the end of the path.
@@ -57,10 +63,8 @@ impl ConflictCheck<'_> {
     }
 
     fn tree_at(&mut self, path: &str) {
-        match self.catalog.deepest_at(path) {
-            (id, true) => self.tree(id),
-            (id, false) => self.file(id),
-        }
+        let Deepest { node, is_last_component } = self.catalog.deepest_at(path);
+        if is_last_component { self.tree(node) } else { self.file(node) }
     }
 
     /// A listing shows the entry count and times of each subdirectory, which queued changes in a delegated
@@ -160,7 +164,7 @@ impl Catalog {
     /// unauthorized caller from triggering a recall.
     pub fn denial_regardless_of_recall(&self, change: &Change) -> Option<MasterError> {
         let is_outside =
-            |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).0).is_none();
+            |path: &str| path.starts_with('/') && self.holder_above(self.deepest_at(path).node).is_none();
         self.check(change)
             .err()
             .filter(|error| matches!(error, MasterError::PermissionDenied { path, .. } if is_outside(path)))
@@ -213,22 +217,21 @@ impl Catalog {
         core::iter::successors(Some(id), |id| Some(self.namespace.node(*id)?.parent))
     }
 
-    /// Returns the deepest existing node on `path`, ignoring permissions, and whether it is the path's last
-    /// component.
-    pub(crate) fn deepest_at(&self, path: &str) -> (FileId, bool) {
+    /// Returns the deepest existing node on `path`, ignoring permissions.
+    pub(crate) fn deepest_at(&self, path: &str) -> Deepest {
         let (mut current, rest) = self.split_relative(path).unwrap_or((ROOT, path));
         for name in rest.split('/').filter(|name| !name.is_empty()) {
             match self.namespace.entry(current, name) {
                 Some(next) => current = next,
-                None => return (current, false),
+                None => return Deepest { node: current, is_last_component: false },
             }
         }
-        (current, true)
+        Deepest { node: current, is_last_component: true }
     }
 
     /// Resolves `path`, ignoring permissions.
     pub(crate) fn node_at(&self, path: &str) -> Option<FileId> {
-        let (id, exists) = self.deepest_at(path);
-        exists.then_some(id)
+        let Deepest { node, is_last_component } = self.deepest_at(path);
+        is_last_component.then_some(node)
     }
 }

@@ -39,9 +39,7 @@ impl Directories {
 
     /// Iterates over a holder's directories in the order of their ids.
     pub(super) fn of(&self, holder: FileId) -> impl Iterator<Item = FileId> + '_ {
-        self.by_holder
-            .range((holder, FileId(0))..=(holder, FileId(u64::MAX)))
-            .map(|(_, directory)| *directory)
+        self.by_holder.range((holder, FileId::MIN)..=(holder, FileId::MAX)).map(|(_, directory)| *directory)
     }
 
     pub(super) fn insert(

@@ -70,11 +70,11 @@ impl Ages {
     /// `modified` and gets its class from the node `assigned`.
     pub(crate) fn first_too_young(&self, assigned: FileId, modified: UnixMs, now: UnixMs) -> ChunkId {
         let Some(ColdAge { after_ms, before }) = self.assigned.get(&assigned).copied() else {
-            return ChunkId(0);
+            return ChunkId::MIN;
         };
         let is_old = |at: UnixMs| now.0.saturating_sub(at.0) >= after_ms;
         if is_old(modified) {
-            return ChunkId(u64::MAX);
+            return ChunkId::MAX;
         }
         let old = &self.samples[..self.samples.partition_point(|(at, _)| is_old(*at))];
         old.last().map_or(before, |(_, next)| before.max(*next))

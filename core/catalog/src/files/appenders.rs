@@ -17,7 +17,7 @@ impl Catalog {
         if let Plan::SetAcl(requested) = plan {
             let is_directory = self.namespace.node(requested.file)?.directory().is_some();
             let may_govern_tail = self.tails.chunk(requested.file).is_some()
-                || is_directory && self.tails_after(FileId(0)).next().is_some();
+                || is_directory && self.open_tails().next().is_some();
             return (requested.access.is_some() && may_govern_tail).then_some(requested.file);
         }
         // Only a new grant removes the capabilities of a file that is appended to.
@@ -36,7 +36,7 @@ impl Catalog {
         let may_restrict = requested.mode.is_some_and(|mode| node.mode & !mode & SEARCH_BITS != 0)
             || requested.owner.is_some_and(|owner| owner != names.text(node.owner))
             || requested.group.is_some_and(|group| group != names.text(node.group));
-        (may_restrict && self.tails_after(FileId(0)).next().is_some()).then_some(requested.node)
+        (may_restrict && self.open_tails().next().is_some()).then_some(requested.node)
     }
 
     /// Whether the attributes of a file, or of a directory above it, may have changed since its tail was

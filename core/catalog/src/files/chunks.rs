@@ -38,6 +38,13 @@ const COLD: u64 = 32;
 /// the row.
 const ROLE_SHIFT: u32 = 6;
 
+/// How much of a chunk its files refer to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChunkCoverage {
+    Partial,
+    Whole,
+}
+
 /// The table entry of a sealed, partially referenced chunk.
 pub(crate) struct PartialChunk {
     /// The sum of all referenced bytes.
@@ -274,7 +281,7 @@ impl ChunkTable {
         open: OpenChunk,
         ClassSetting { class, replicas: goal }: ClassSetting,
         owner: Owner,
-        is_partially_referenced: bool,
+        references: ChunkCoverage,
     ) -> ChunkId {
         let id = self.allocate_ids(1);
 
@@ -285,9 +292,9 @@ impl ChunkTable {
             state: ChunkState::Open(open),
             owner,
             version: ChunkVersion(1),
-            refs: u64::from(!is_partially_referenced),
+            refs: u64::from(references == ChunkCoverage::Whole),
             goal,
-            is_partially_referenced,
+            is_partially_referenced: references == ChunkCoverage::Partial,
             class: class.before_encoding(),
             group: None,
             referenced_end: None,
@@ -319,13 +326,13 @@ impl ChunkTable {
 
     /// Iterates over the files other than its owner that refer to a wholly referenced chunk.
     pub(crate) fn sharers_of(&self, id: ChunkId) -> impl Iterator<Item = FileId> + '_ {
-        self.sharers.range((id, FileId(0))..=(id, FileId(u64::MAX))).map(|((_, file), _)| *file)
+        self.sharers.range((id, FileId::MIN)..=(id, FileId::MAX)).map(|((_, file), _)| *file)
     }
 
     /// Sets a chunk's class and replication target. Returns whether they changed.
     pub(crate) fn set_class_and_target(&mut self, id: ChunkId, target: ClassSetting) -> bool {
         let Some(mut chunk) = self.chunk(id).filter(Chunk::is_live_data) else { return false };
-        let target = chunk.clamp_keeping(target);
+        let target = chunk.clamp_setting(target);
         if chunk.keeping() == target {
             return false;
         }
@@ -375,7 +382,7 @@ impl ChunkTable {
         let Some(mut chunk) = self.chunk(id).filter(|chunk| !chunk.is_partially_referenced) else { return };
         let ChunkState::Sealed { length, .. } = chunk.state else { return };
         self.shared_bytes -= chunk.bytes() * chunk.refs.saturating_sub(1);
-        let sharers = (id, FileId(0))..=(id, FileId(u64::MAX));
+        let sharers = (id, FileId::MIN)..=(id, FileId::MAX);
         let sharers: Vec<_> = self.sharers.range(sharers).map(|(key, _)| *key).collect();
         for key in sharers {
             self.sharers.remove(&key);
@@ -438,10 +445,7 @@ impl ChunkTable {
             };
             // If the owner releases the chunk, one of the other files becomes its owner.
             let first_sharer = || {
-                self.sharers
-                    .range((id, FileId(0))..=(id, FileId(u64::MAX)))
-                    .next()
-                    .map(|((_, file), _)| *file)
+                self.sharers.range((id, FileId::MIN)..=(id, FileId::MAX)).next().map(|((_, file), _)| *file)
             };
             if let Some(file) = sharer.or_else(first_sharer) {
                 if sharer.is_none() {
@@ -459,7 +463,7 @@ impl ChunkTable {
         }
         self.upload_bytes -= chunk.upload_bytes();
         if self.retain_for_snapshots(id, &chunk) {
-            chunk.owner = Owner::File(FileId(0));
+            chunk.owner = Owner::File(FileId::NONE);
             self.put(id, &chunk);
             return false;
         }

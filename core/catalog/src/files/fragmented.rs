@@ -55,7 +55,7 @@ impl Catalog {
         if !self.has_level(levels::EXTENT_MERGING) {
             return (candidates, None);
         }
-        let from = from.unwrap_or(PartPlace { file: FileId(0), offset: 0 });
+        let from = from.unwrap_or(PartPlace { file: FileId::MIN, offset: 0 });
         let max_small_bytes = MAX_SMALL_EXTENT_BYTES.min(chunk_bytes / 8);
         let has_whole_holes = self.merging() == Merging::Holes;
         let mut previous = None;

@@ -35,7 +35,7 @@ impl Catalog {
         let mut next = first;
         let mut examined = 0;
         // Consecutive extents are usually in the same chunk, so cache the last lookup.
-        let mut last_readable = (ChunkId(0), u64::MAX);
+        let mut last_readable = None;
         while examined < SCAN_BUDGET.get() && files.len() < limit {
             let Some((id, node)) = self.namespace.node_from(next) else { return (files, None) };
             next = FileId(id.0 + 1);
@@ -44,10 +44,12 @@ impl Catalog {
             let Some(file) = node.file().filter(|_| !node.name.is_empty()) else { continue };
             for (_, _, extent) in self.namespace.extents.from(id, file, 0) {
                 examined += 1;
-                if last_readable.0 != extent.chunk {
-                    last_readable = (extent.chunk, readable_length(extent.chunk));
-                }
-                if u64::from(extent.offset) + u64::from(extent.length) > last_readable.1 {
+                let readable = match last_readable {
+                    Some((chunk, length)) if chunk == extent.chunk => length,
+                    _ => readable_length(extent.chunk),
+                };
+                last_readable = Some((extent.chunk, readable));
+                if u64::from(extent.offset) + u64::from(extent.length) > readable {
                     files.push((id, extent.chunk));
                     break;
                 }

@@ -4,6 +4,7 @@
 
 use super::file::Contents;
 use crate::Catalog;
+use crate::files::uploads::IfExists;
 use crate::names::namespace::{Attributes, EntrySlot};
 use crate::names::node::Node;
 use crate::names::path::Path;
@@ -60,7 +61,7 @@ impl Catalog {
                 return Ok(slot);
             }
         }
-        self.file_slot(identity, path, replace)
+        self.file_slot(identity, path, if replace { IfExists::Replace } else { IfExists::Fail })
     }
 
     /// Creates a file at the result of `whole_file_slot`, whose old file the caller has moved to the trash.

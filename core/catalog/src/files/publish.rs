@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use crate::apply::Plan;
 use crate::changes::{Rename, RenameArgs, Retention};
 use crate::files::edits::EditFiles;
+use crate::files::uploads::IfExists;
 use crate::names::namespace::journal::NodeChange;
 use crate::names::namespace::{Attributes, NOWHERE};
 use crate::names::node::Node;
@@ -118,7 +119,7 @@ impl Catalog {
         let &Edit::Publish { ref path, replaces, mode, ref notes, piece } = edit else {
             return Err(MasterError::Protocol("the edit does not publish a file".into()));
         };
-        let existing = self.file_slot(plan.identity, &Path::parse(path)?, true)?.existing;
+        let existing = self.file_slot(plan.identity, &Path::parse(path)?, IfExists::Replace)?.existing;
         self.check_replaces(replaces, existing, "")?;
         let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
         let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };

@@ -8,6 +8,7 @@ use super::chunks::Owner;
 use super::file::{Contents, Extent, File, Merging, ReferenceChanges};
 use super::holes::with_holes_joined;
 use crate::names::node::Node;
+use crate::reclaim::Disposal;
 use crate::{Catalog, Event};
 use cairn_core_types::id::FileId;
 
@@ -55,6 +56,6 @@ impl Catalog {
     ) {
         let removed =
             changes.removed.into_iter().map(|extent| (extent.chunk, Owner::File(id), extent.length));
-        self.release(removed.collect(), false, events);
+        self.release(removed.collect(), Disposal::AfterQuarantine, events);
     }
 }

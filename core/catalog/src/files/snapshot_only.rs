@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use serde::Deserialize;
 
+use crate::reclaim::Disposal;
 use crate::record::Record;
 use crate::shared_map::SharedMap;
 use crate::{Catalog, Event};
@@ -83,6 +84,6 @@ impl Catalog {
     ) {
         let freed: Vec<ChunkId> =
             chunks.iter().copied().filter(|chunk| self.chunks.free_snapshot_only(*chunk, since)).collect();
-        self.retire_chunks(freed, false, events);
+        self.retire_chunks(freed, Disposal::AfterQuarantine, events);
     }
 }

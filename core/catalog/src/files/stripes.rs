@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chunks::{Chunk, ChunkState, Owner};
 use crate::apply::Plan;
+use crate::reclaim::Disposal;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_each, take, take_key};
 use crate::{Catalog, Event};
@@ -150,7 +151,7 @@ impl Hash for Stripes {
 pub(super) fn unowned_shard(sealed: SealedChunk, group: (ChunkId, ShardRole)) -> Chunk {
     Chunk {
         state: ChunkState::Sealed { length: sealed.length, crc: sealed.crc },
-        owner: Owner::File(FileId(0)),
+        owner: Owner::File(FileId::NONE),
         version: sealed.version,
         refs: 0,
         goal: 1,
@@ -291,7 +292,7 @@ impl Catalog {
         let Some(stripe) = self.chunks.stripes.begun.remove(&stripe_id) else { return };
         for chunk in &stripe.data {
             if let Some((old, _)) = self.chunk(*chunk).and_then(|chunk| chunk.group) {
-                self.end_stripe(old, false, events);
+                self.end_stripe(old, Disposal::AfterQuarantine, events);
             }
             self.chunks.set_stripe(*chunk, Some((stripe_id, ShardRole::Data)));
         }
@@ -315,10 +316,12 @@ impl Catalog {
 
     /// Ends a stripe. Its parity and dead shards leave the chunk table, and its other shards become ordinary
     /// chunks.
-    pub(crate) fn end_stripe(&mut self, stripe_id: ChunkId, at_once: bool, events: &mut Vec<Event>) {
+    pub(crate) fn end_stripe(&mut self, stripe_id: ChunkId, disposal: Disposal, events: &mut Vec<Event>) {
         if let Some(begun) = self.chunks.stripes.begun.remove(&stripe_id) {
-            return events
-                .push(Event::ChunksRemoved { chunks: begun.parity_chunks(stripe_id).collect(), at_once });
+            return events.push(Event::ChunksRemoved {
+                chunks: begun.parity_chunks(stripe_id).collect(),
+                at_once: disposal == Disposal::AtOnce,
+            });
         }
         let Some(stripe) = self.group(stripe_id) else { return };
         let (live, chunks): (Vec<ChunkId>, Vec<ChunkId>) =
@@ -330,7 +333,7 @@ impl Catalog {
         stripes.codes.retain(|_, count| *count > 0);
         events.extend([
             Event::TargetsChanged(live),
-            Event::ChunksRemoved { chunks, at_once },
+            Event::ChunksRemoved { chunks, at_once: disposal == Disposal::AtOnce },
             Event::StripeEnded(stripe_id),
         ]);
     }
@@ -358,12 +361,17 @@ impl Catalog {
 
     /// Handles chunks that have lost their last reference. A shard stays as long as its stripe has a live
     /// data chunk.
-    pub(crate) fn retire_chunks(&mut self, mut chunks: Vec<ChunkId>, at_once: bool, events: &mut Vec<Event>) {
+    pub(crate) fn retire_chunks(
+        &mut self,
+        mut chunks: Vec<ChunkId>,
+        disposal: Disposal,
+        events: &mut Vec<Event>,
+    ) {
         let stripe_of = |chunk: &ChunkId| Some(self.chunk(*chunk)?.group?.0);
         let stripe_ids: BTreeSet<ChunkId> = chunks.iter().filter_map(stripe_of).collect();
         let dead: Vec<ChunkId> = chunks.extract_if(.., |chunk| stripe_of(chunk).is_some()).collect();
         if !chunks.is_empty() {
-            events.push(Event::ChunksRemoved { chunks, at_once });
+            events.push(Event::ChunksRemoved { chunks, at_once: disposal == Disposal::AtOnce });
         }
         if !dead.is_empty() {
             events.push(Event::TargetsChanged(dead));
@@ -375,7 +383,7 @@ impl Catalog {
                 stripe.dead_since.get_or_insert(self.latest);
                 self.chunks.stripes.rows.insert(&key(stripe_id.0), &stripe.row());
             } else {
-                self.end_stripe(stripe_id, at_once, events);
+                self.end_stripe(stripe_id, disposal, events);
             }
         }
     }

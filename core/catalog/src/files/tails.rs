@@ -7,11 +7,12 @@
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
-use super::chunks::{ChunkState, OpenChunk, Owner};
+use super::chunks::{ChunkCoverage, ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
-use super::uploads::check_options;
+use super::uploads::{IfExists, check_options};
 use crate::apply::Plan;
 use crate::derived::Derived;
 use crate::names::namespace::journal::NodeChange;
@@ -19,6 +20,7 @@ use crate::names::namespace::{EntrySlot, Mark, Namespace, ROOT};
 use crate::names::node::Node;
 use crate::names::path::Path;
 use crate::names::permission::{self, READ, WRITE};
+use crate::reclaim::Disposal;
 use crate::record::Record;
 use crate::shared_map::SharedMap;
 use crate::{Catalog, Event};
@@ -138,8 +140,15 @@ pub(crate) struct CreateFile<'a> {
 
 impl Catalog {
     /// Iterates over the files after `after` that have an open tail, each with that tail.
-    pub fn tails_after(&self, after: FileId) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
-        self.tails.open.range(FileId(after.0.saturating_add(1))..).map(|(file, chunk)| (*file, *chunk))
+    pub fn tails_after(&self, after: Option<FileId>) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
+        self.tails
+            .open
+            .range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .map(|(file, chunk)| (*file, *chunk))
+    }
+
+    pub fn open_tails(&self) -> impl Iterator<Item = (FileId, ChunkId)> + '_ {
+        self.tails_after(None)
     }
 
     /// Returns a file's open tail, its version, and its offset in the file.
@@ -256,7 +265,7 @@ impl Catalog {
         self.check_creation_mode(mode)?;
         check_options(options)?;
         let parsed = Path::parse(path)?;
-        match self.file_slot(identity, &parsed, false) {
+        match self.file_slot(identity, &parsed, IfExists::Fail) {
             Ok(to) => Ok(Plan::CreateFile(CreateFile { identity, to, path, mode, options })),
             Err(MasterError::AlreadyExists(_)) => {
                 let (id, node) = self.namespace.find(identity, &parsed)?;
@@ -310,7 +319,8 @@ impl Catalog {
     pub(crate) fn commit_grant_tail(&mut self, plan: GrantTail, events: &mut Vec<Event>) -> MasterReply {
         let GrantTail { file, open, goal } = plan;
         invariant!(self.tails.chunk(file).is_none(), "{file} gets a second tail");
-        let chunk = self.chunks.grant(open, goal, Owner::File(file), self.packs.contains(&file));
+        let coverage = if self.packs.contains(&file) { ChunkCoverage::Partial } else { ChunkCoverage::Whole };
+        let chunk = self.chunks.grant(open, goal, Owner::File(file), coverage);
         self.tails.files.get_or_insert_with(file, Tail::default).chunk = Some(chunk);
         self.tails.open.insert(file, chunk);
         self.namespace.mark(file, Mark::Tail);
@@ -355,7 +365,7 @@ impl Catalog {
         self.namespace.unmark(file, Mark::Tail);
         self.tails.end((chunk, version), SealedTail { sealed, offset, marks: marks.to_vec(), at });
         if length == 0 {
-            self.release(Vec::from([(chunk, Owner::File(file), 0)]), false, events);
+            self.release(Vec::from([(chunk, Owner::File(file), 0)]), Disposal::AfterQuarantine, events);
             // A replica that has data after all may have received it under an abandoned, longer log.
             self.disown_released(chunk, events);
         } else {

@@ -8,7 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-use super::chunks::{ChunkState, OpenChunk, Owner};
+use super::chunks::{ChunkCoverage, ChunkState, OpenChunk, Owner};
 use super::file::{Contents, Extent, File};
 use super::overwrite::{Destination, NewFile};
 use crate::apply::Plan;
@@ -17,6 +17,7 @@ use crate::id_skip::IdSkip;
 use crate::names::namespace::EntrySlot;
 use crate::names::path::Path;
 use crate::names::permission;
+use crate::reclaim::Disposal;
 use crate::{Catalog, Event};
 use cairn_core_types::config::{CHUNK_UNIT, MAX_CHUNK_BYTES, MAX_REPLICATION, MasterConfig, is_chunk_size};
 use cairn_core_types::error::{Denial, MasterError};
@@ -26,6 +27,12 @@ use cairn_core_types::levels;
 use cairn_core_types::message::{ClassSetting, Identity, MasterReply, StorageClass, StorageOptions};
 use cairn_core_types::payload;
 use cairn_core_types::time::UnixMs;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfExists {
+    Replace,
+    Fail,
+}
 
 /// A file being written.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
@@ -117,13 +124,13 @@ impl Catalog {
         self.check_new_file_quota(identity, &slot, 0)
     }
 
-    /// Returns the directory entry for a new file. The name must be free or, with `replace`, belong to a file
+    /// Returns the directory entry for a new file. The name must be free or, with `IfExists::Replace`, belong to a file
     /// that `identity` may remove.
     pub(crate) fn file_slot(
         &self,
         identity: &Identity,
         path: &Path<'_>,
-        replace: bool,
+        if_exists: IfExists,
     ) -> Result<EntrySlot, MasterError> {
         if path.parts().is_empty() {
             return Err(MasterError::IsADirectory(path.text().into()));
@@ -134,7 +141,7 @@ impl Catalog {
             if self.namespace.node(existing).is_some_and(|node| node.directory().is_some()) {
                 return Err(MasterError::IsADirectory(path.text().into()));
             }
-            if !replace {
+            if if_exists == IfExists::Fail {
                 return Err(MasterError::AlreadyExists(path.text().into()));
             }
             self.namespace.check_sticky_bit(identity, existing, path.text())?;
@@ -209,7 +216,7 @@ impl Catalog {
         let keeping = self.upload(upload).and_then(|upload| self.class_for_new_file(&upload.path));
         let class = keeping.map_or(StorageClass::Standard, |keeping| keeping.class);
         let goal = ClassSetting { class, replicas: goal };
-        let chunk = self.chunks.grant(open, goal, Owner::Upload(upload), false);
+        let chunk = self.chunks.grant(open, goal, Owner::Upload(upload), ChunkCoverage::Whole);
         if let Some(upload) = self.uploads.uploads.get_mut(&upload) {
             upload.chunks.push(chunk);
         }
@@ -306,7 +313,11 @@ impl Catalog {
         if self.rules.level >= levels::CLASS_INHERITANCE {
             self.raise_targets(id, &extents, events);
         }
-        self.release(empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(), false, events);
+        self.release(
+            empty.into_iter().map(|chunk| (chunk, Owner::File(id), 0)).collect(),
+            Disposal::AfterQuarantine,
+            events,
+        );
         events.push(Event::UploadGone(plan.upload));
         invariant!(self.length_of(id) == plan.length, "{id} differs in length from its upload");
         let node = self.namespace.node(id).expect("the file was just created");
@@ -317,7 +328,7 @@ impl Catalog {
     pub(crate) fn commit_abandon(&mut self, id: UploadId, events: &mut Vec<Event>) {
         if let Some(upload) = self.uploads.uploads.remove(&id) {
             let chunks = upload.chunks.iter().map(|chunk| (*chunk, Owner::Upload(id), 0));
-            self.release(chunks.collect(), false, events);
+            self.release(chunks.collect(), Disposal::AfterQuarantine, events);
             // An abandoned, longer log may have completed this upload.
             upload.chunks.into_iter().for_each(|chunk| self.disown_released(chunk, events));
             events.push(Event::UploadGone(id));

@@ -36,7 +36,7 @@ use cairn_core_types::time::UnixNs;
 
 pub(crate) const ROOT: FileId = FileId(1);
 /// The parent of a node that is in no directory.
-pub(crate) const NOWHERE: FileId = FileId(0);
+pub(crate) const NOWHERE: FileId = FileId::NONE;
 
 /// The attributes of a new node.
 #[derive(Clone, Copy, Debug, Hash)]

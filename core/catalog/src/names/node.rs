@@ -290,7 +290,7 @@ impl Node {
             let mut content = None;
             let mut is_crc_unknown = false;
             if flags & EDITED != 0 {
-                content = Some(FileId(take(row)?)).filter(|content| content.0 != 0);
+                content = FileId(take(row)?).non_zero();
                 is_crc_unknown = take(row)? != 0;
             }
             let holes = if flags & HAS_HOLES != 0 { take(row)? } else { 0 };

@@ -119,8 +119,8 @@ impl Catalog {
         let mut resolved_parts = 0;
         if let Some(list) = self.list_of_snapshots(identity, id)? {
             let Some(name) = rest.parts().first() else { return Ok(Some(list)) };
-            let (snapshots, _) =
-                self.snapshot_page(identity, list, "", PageRange { after: None, limit: usize::MAX })?;
+            let snapshots =
+                self.snapshot_page(identity, list, "", PageRange { after: None, limit: usize::MAX })?.entries;
             let found = snapshots.iter().find(|snapshot| snapshot.path == *name);
             id = found.ok_or_else(|| MasterError::NotFound((*name).into()))?.node;
             resolved_parts = 1;

@@ -6,7 +6,6 @@
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use crate::record::Record;
 use crate::shared_map::{SharedMap, SharedSet};
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::invariant;
+use cairn_core_types::page::EntryPage;
 use cairn_core_types::time::UnixMs;
 
 /// The expiry time of a file that is retained for as long as a client [holds](crate::holds) it.
@@ -193,7 +193,7 @@ impl Trash {
     pub(crate) fn deleted_from(&self, path: &str) -> impl Iterator<Item = (TrashId, &Deleted)> {
         let path: Arc<str> = Arc::from(path);
         self.by_path
-            .keys_in((path.clone(), TrashId(0))..=(path, TrashId(u64::MAX)))
+            .keys_in((path.clone(), TrashId::MIN)..=(path, TrashId::MAX))
             .rev()
             .filter_map(|(_, id)| Some((*id, self.restorable(*id)?)))
     }
@@ -204,16 +204,16 @@ impl Trash {
         user: Option<NameId>,
         after: Option<TrashId>,
         limit: usize,
-    ) -> (Vec<(TrashId, &Deleted)>, bool) {
+    ) -> EntryPage<(TrashId, &Deleted)> {
         let after = after.unwrap_or_default();
-        let page_of = |ids: &mut dyn Iterator<Item = TrashId>| -> (Vec<(TrashId, &Deleted)>, bool) {
+        let page_of = |ids: &mut dyn Iterator<Item = TrashId>| -> EntryPage<(TrashId, &Deleted)> {
             let mut entries = ids.filter_map(|id| Some((id, self.restorable(id)?)));
             let page = entries.by_ref().take(limit).collect();
-            (page, entries.next().is_some())
+            EntryPage { entries: page, more: entries.next().is_some() }
         };
         match user {
             Some(user) => {
-                let range = (Bound::Excluded((user, after)), Bound::Included((user, TrashId(u64::MAX))));
+                let range = (Bound::Excluded((user, after)), Bound::Included((user, TrashId::MAX)));
                 page_of(&mut self.by_user.keys_in(range).map(|(_, id)| *id))
             }
             None => {
@@ -225,7 +225,7 @@ impl Trash {
 
     /// Iterates over the entries in order of expiry, with their expiry times.
     pub(crate) fn by_expiry(&self) -> impl Iterator<Item = (UnixMs, TrashId)> {
-        self.by_expiry.keys_in(..(NEVER, TrashId(0))).copied()
+        self.by_expiry.keys_in(..(NEVER, TrashId::MIN)).copied()
     }
 
     /// Iterates over the entries in order of deletion, with their deletion times. Omits unlinked files that
@@ -236,7 +236,7 @@ impl Trash {
     }
 
     pub(crate) fn last_expiry(&self) -> Option<UnixMs> {
-        self.by_expiry.keys_in(..(NEVER, TrashId(0))).next_back().map(|(expires, _)| *expires)
+        self.by_expiry.keys_in(..(NEVER, TrashId::MIN)).next_back().map(|(expires, _)| *expires)
     }
 
     /// Returns when the newest entry was deleted.

@@ -231,7 +231,7 @@ impl Catalog {
     /// Returns the deepest directory that still exists on the path of a deleted file.
     pub(super) fn former_directory(&self, id: FileId) -> Option<FileId> {
         let (_, deleted) = self.trash.of_node(self.namespace.top_of(id)?)?;
-        Some(self.deepest_at(deleted.path.rsplit_once('/').map_or("", |(above, _)| above)).0)
+        Some(self.deepest_at(deleted.path.rsplit_once('/').map_or("", |(above, _)| above)).node)
     }
 
     fn check_growth(&self, identity: &Identity, growth: Growth) -> Result<(), MasterError> {

@@ -10,6 +10,13 @@ use crate::names::node::{Kind, Node};
 use crate::tree::number::{key, take_key};
 use cairn_core_types::id::FileId;
 
+/// What shows that two files have equal data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Evidence {
+    Checksums,
+    SameChunks,
+}
+
 /// A resumable scan for the nodes whose rows differ between two namespaces.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct ChangedNodeScan {
@@ -95,13 +102,13 @@ impl<'a> ResolvedNode<'a> {
     /// Whether two nodes are indistinguishable except by name. For directories, entries and times are
     /// ignored.
     pub(super) fn is_same(&self, other: &ResolvedNode<'_>) -> bool {
-        self.compare(other, false)
+        self.compare(other, Evidence::SameChunks)
     }
 
     /// Like `is_same`, but accepts equal checksums as equal data. Use it only where a false match loses no
     /// data.
     pub(super) fn looks_same(&self, other: &ResolvedNode<'_>) -> bool {
-        self.compare(other, true)
+        self.compare(other, Evidence::Checksums)
     }
 
     fn extents(&self, file: &File) -> impl Iterator<Item = Extent> + use<'a> {
@@ -120,7 +127,7 @@ impl<'a> ResolvedNode<'a> {
         }
     }
 
-    fn compare(&self, other: &ResolvedNode<'_>, trusts_checksums: bool) -> bool {
+    fn compare(&self, other: &ResolvedNode<'_>, evidence: Evidence) -> bool {
         let a = &self.node;
         let b = &other.node;
         let is_same = || match (&a.kind, &b.kind) {
@@ -131,7 +138,10 @@ impl<'a> ResolvedNode<'a> {
                 // extents but another id.
                 x.length == y.length
                     && (x.content.unwrap_or(self.id) == y.content.unwrap_or(other.id)
-                        || trusts_checksums && !x.is_crc_unknown && !y.is_crc_unknown && x.crc == y.crc
+                        || evidence == Evidence::Checksums
+                            && !x.is_crc_unknown
+                            && !y.is_crc_unknown
+                            && x.crc == y.crc
                         || self.has_extents_of(x, other, y))
             }
             (x, y) => x == y,

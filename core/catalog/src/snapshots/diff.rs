@@ -114,7 +114,7 @@ impl Catalog {
                 BTreeMap::from([(top, Some(DirectoryPath { path: "".into(), unlistable: None }))]);
             Ok::<_, MasterError>(Side { namespace, directories })
         };
-        let tails = self.tails_after(FileId(0)).filter(|_| to.is_none());
+        let tails = self.open_tails().filter(|_| to.is_none());
         let mut diff = Diff {
             identity: identity.clone(),
             top,

@@ -65,7 +65,7 @@ impl ExtentScan {
     /// their numbers.
     pub(super) fn of(catalog: &Catalog, key: &dyn Fn(u16, FileId) -> u64) -> ExtentScan {
         let namespace = Arc::new(catalog.namespace.clone());
-        let live = Version { number: 0, directory: NOWHERE, next_chunk: ChunkId(u64::MAX), namespace };
+        let live = Version { number: 0, directory: NOWHERE, next_chunk: ChunkId::MAX, namespace };
         let Snapshots { all, .. } = &catalog.snapshots;
         let mut versions: Vec<Version> = all
             .iter()

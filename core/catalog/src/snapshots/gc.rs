@@ -22,6 +22,12 @@ use cairn_core_types::reached;
 /// The cost of adding one chunk to the results, in rows scanned.
 const CHUNK_COST: usize = 4;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LiveReference {
+    Primary,
+    Secondary,
+}
+
 /// Which snapshots need a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Dependents {
@@ -196,14 +202,13 @@ impl GcPass {
                 scan, visited, chunks, lookups, ranges, bytes, page_version: current_version, ..
             } = self;
             // Consecutive extents are usually in the same chunk.
-            let mut last_chunk = ChunkId(0);
+            let mut last_chunk = None;
             let mut is_snapshot_only = false;
             let mut is_partial = false;
             let page = scan.next_page(|version, location| {
                 *current_version = version;
                 let chunk = location.extent.chunk;
-                if chunk != last_chunk {
-                    last_chunk = chunk;
+                if last_chunk.replace(chunk) != Some(chunk) {
                     is_snapshot_only = catalog.is_snapshot_only(chunk);
                     is_partial = PartialChunk::of(chunks, chunk).is_some();
                 }
@@ -214,7 +219,7 @@ impl GcPass {
                 }
                 if version == 0 {
                     // Every extent on a page of the live state is live.
-                    count_live(ranges, bytes, location.extent, true);
+                    count_live(ranges, bytes, location.extent, LiveReference::Primary);
                 } else if visited.is_new(version, location) {
                     lookups.push(Lookup { location, next_version: 0, is_counted: false });
                 }
@@ -222,7 +227,7 @@ impl GcPass {
             if let Some(entries) = page {
                 cost += entries;
             } else if let Some(extent) = self.deferred.pop() {
-                count_live(&mut self.ranges, &mut self.bytes, extent, false);
+                count_live(&mut self.ranges, &mut self.bytes, extent, LiveReference::Secondary);
             } else {
                 return true;
             }
@@ -252,7 +257,11 @@ impl GcPass {
             match next < self.primary_versions {
                 // Pages of primary versions may still be unscanned.
                 false if self.page_version < self.primary_versions => self.deferred.push(location.extent),
-                is_primary => count_live(&mut self.ranges, &mut self.bytes, location.extent, is_primary),
+                is_primary => {
+                    let reference =
+                        if is_primary { LiveReference::Primary } else { LiveReference::Secondary };
+                    count_live(&mut self.ranges, &mut self.bytes, location.extent, reference)
+                }
             }
         }
         self.lookups.push(Lookup { location, next_version: next + 1, is_counted: is_counted || is_match });
@@ -265,7 +274,7 @@ impl GcPass {
                 Some((chunk, live)) => self.count_use(catalog, chunk, live),
                 // Freeing millions of ranges at once would take too long.
                 None if self.ranges.discard_one() => return Some(1),
-                None => self.phase = Phase::FindingUnneeded { after: ChunkId(0) },
+                None => self.phase = Phase::FindingUnneeded { after: ChunkId::MIN },
             },
             Phase::FindingUnneeded { after } => {
                 let mut rest =
@@ -335,12 +344,12 @@ fn count_live(
     ranges: &mut Ranges,
     bytes: &mut BTreeMap<ChunkId, LiveBytes>,
     extent: Extent,
-    is_primary: bool,
+    reference: LiveReference,
 ) {
     let added = ranges.add(extent);
     let needed = bytes.entry(extent.chunk).or_default();
     needed.total += added;
-    needed.primary += if is_primary { added } else { 0 };
+    needed.primary += if reference == LiveReference::Primary { added } else { 0 };
 }
 
 impl Catalog {

@@ -17,6 +17,7 @@ use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{FileStatus, Identity, MIRROR_SNAPSHOT_PREFIX};
+use cairn_core_types::page::EntryPage;
 
 const SNAPSHOT_BIT: u32 = FileId::SNAPSHOT_BIT;
 
@@ -247,9 +248,9 @@ impl Catalog {
         target: SnapshotTarget<'_>,
         path: &str,
         range: PageRange<'_>,
-    ) -> Result<(Vec<FileStatus>, bool), MasterError> {
+    ) -> Result<EntryPage<FileStatus>, MasterError> {
         let PageRange { after, limit } = range;
-        let (mut page, more) = match target {
+        let mut page = match target {
             SnapshotTarget::List(directory, _) => {
                 let status_of = |(number, snapshot): (&u16, &Snapshot)| {
                     let namespace = snapshot.namespace.as_ref()?;
@@ -262,23 +263,26 @@ impl Catalog {
                 all.retain(|status| after.is_none_or(|after| &*status.path > after));
                 let more = all.len() > limit;
                 all.truncate(limit);
-                (all, more)
+                EntryPage { entries: all, more }
             }
             SnapshotTarget::Found { number, namespace, id, node } if node.directory().is_some() => {
                 namespace.require(identity, &node, READ, path)?;
-                let (mut page, more) = namespace.page(id, after, limit);
-                page.iter_mut().for_each(|status| self.to_snapshot_ids(number, status));
-                (page, more)
+                let mut page = namespace.page(id, after, limit);
+                page.entries.iter_mut().for_each(|status| self.to_snapshot_ids(number, status));
+                page
             }
             SnapshotTarget::Found { ref node, .. } if after.is_some_and(|after| *node.name <= *after) => {
-                (Vec::new(), false)
+                EntryPage::EMPTY
             }
             SnapshotTarget::Found { .. } => {
                 let name = path.rsplit('/').next().unwrap_or_default();
-                (Vec::from([self.snapshot_node_status(identity, &target, name)]), false)
+                EntryPage {
+                    entries: Vec::from([self.snapshot_node_status(identity, &target, name)]),
+                    more: false,
+                }
             }
         };
-        page.iter_mut().for_each(|status| redact_if_unreadable(identity, status));
-        Ok((page, more))
+        page.entries.iter_mut().for_each(|status| redact_if_unreadable(identity, status));
+        Ok(page)
     }
 }

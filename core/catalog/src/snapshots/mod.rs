@@ -63,6 +63,12 @@ const MAX_SNAPSHOTS: usize = 4_000;
 const MAX_WITH_MIRRORS: usize = SNAPSHOT_LIST_NUMBER as usize - 1;
 /// The number that identifies `.snapshot` directories in file ids. All snapshot numbers are below it.
 const SNAPSHOT_LIST_NUMBER: u16 = 4_095;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TakenBy {
+    Schedule,
+    Request,
+}
+
 /// One snapshot of a directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Snapshot {
@@ -350,7 +356,7 @@ impl Catalog {
         &mut self,
         directory: FileId,
         name: &str,
-        by_schedule: bool,
+        taken_by: TakenBy,
         at: UnixMs,
     ) -> u16 {
         let mut number = self.snapshots.last;
@@ -369,7 +375,14 @@ impl Catalog {
         self.snapshots.last = number;
         let namespace = Some(self.namespace_for_snapshot(directory));
         let next_chunk = self.chunks.next();
-        let snapshot = Snapshot { directory, name: name.into(), at, next_chunk, by_schedule, namespace };
+        let snapshot = Snapshot {
+            directory,
+            name: name.into(),
+            at,
+            next_chunk,
+            by_schedule: taken_by == TakenBy::Schedule,
+            namespace,
+        };
         if self.has_level(levels::SNAPSHOT_MANAGEMENT) {
             let stamp = Stamp { record: self.applied, ..self.stamp(number, &snapshot) };
             self.snapshots.ledger.stamps.insert(number, stamp);
@@ -546,7 +559,7 @@ impl Catalog {
         let schedule = |(id, schedule): (&FileId, &Schedule)| {
             Some(ScheduleStatus { path: visible_path(*id)?, schedule: *schedule })
         };
-        let directories = only.unwrap_or(FileId(0))..=only.unwrap_or(FileId(u64::MAX));
+        let directories = only.unwrap_or(FileId::MIN)..=only.unwrap_or(FileId::MAX);
         Ok((all, self.snapshots.schedules.range(directories).filter_map(schedule).collect()))
     }
 

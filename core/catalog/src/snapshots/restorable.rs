@@ -76,10 +76,14 @@ impl Hash for RestorableScan {
 
 impl RestorableScan {
     pub fn new(catalog: &Catalog, includes_snapshots: bool) -> RestorableScan {
+        RestorableScan { includes_snapshots, ..RestorableScan::of_trash(catalog) }
+    }
+
+    fn of_trash(catalog: &Catalog) -> RestorableScan {
         RestorableScan {
             scan: Some(ExtentScan::of(catalog, &|_, _| 0)),
             visited: Visited::default(),
-            includes_snapshots,
+            includes_snapshots: false,
             page: Vec::new(),
             deletable: BTreeMap::new(),
             needed: Ranges::default(),
@@ -96,12 +100,12 @@ impl RestorableScan {
     /// Returns a scan for the trash entries that this one had to leave out, if there are any.
     pub fn continuation(&self, catalog: &Catalog) -> Option<RestorableScan> {
         let after = self.truncated_at.filter(|(holder, _)| matches!(holder, Restorable::Trash(_)))?;
-        Some(RestorableScan { after: Some(after), ..RestorableScan::new(catalog, false) })
+        Some(RestorableScan { after: Some(after), ..RestorableScan::of_trash(catalog) })
     }
 
     /// Whether files have gone to the trash since the scan began.
     pub fn lacks_new_trash(&self, catalog: &Catalog) -> bool {
-        !catalog.trash.page(None, Some(self.last_entry), 1).0.is_empty()
+        !catalog.trash.page(None, Some(self.last_entry), 1).entries.is_empty()
     }
 
     /// Continues for about `budget` rows. Returns whether the scan is finished.

@@ -18,6 +18,7 @@ use crate::names::namespace::{Attributes, EntrySlot, NOWHERE, Namespace};
 use crate::names::node::{Directory, Kind, Node};
 use crate::names::permission::{self, EXECUTE};
 use crate::quotas::growth::Growth;
+use crate::snapshots::TakenBy;
 use crate::tree::number::key;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_PATH_BYTES;
@@ -202,7 +203,7 @@ impl Catalog {
                 }
             }
         };
-        self.tails_after(FileId(0)).for_each(|(file, _)| mark(file));
+        self.open_tails().for_each(|(file, _)| mark(file));
         ChangedNodeScan::default().step(namespaces, usize::MAX, mark);
         entries
     }
@@ -312,7 +313,7 @@ impl Catalog {
         let SnapshotRestore { identity: by, top, frozen, undelete_ms, mut recreations, mut resets, .. } =
             plan;
         if let Some(name) = plan.keep_as {
-            self.commit_snapshot(top, name, false, at);
+            self.commit_snapshot(top, name, TakenBy::Request, at);
         }
         for (node, path) in plan.discards {
             self.commit_discard(&Discard::new(node, &path, by, undelete_ms), at);

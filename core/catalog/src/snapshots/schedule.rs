@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{MAX_PER_DIRECTORY, Snapshot, Stamp};
+use super::{MAX_PER_DIRECTORY, Snapshot, Stamp, TakenBy};
 use crate::Catalog;
 use crate::apply::Plan;
 use crate::command::Change;
@@ -29,6 +29,12 @@ const SLACK_MS: u64 = 30 * 60 * 1000;
 /// All kinds of period, shortest first.
 pub(super) const KINDS: [PeriodKind; 3] = [PeriodKind::Hourly, PeriodKind::Daily, PeriodKind::Weekly];
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DatePrecision {
+    Hour,
+    Day,
+}
+
 fn retained_count(schedule: Schedule, kind: PeriodKind) -> u8 {
     match kind {
         PeriodKind::Hourly => schedule.hourly,
@@ -46,7 +52,14 @@ fn jump_threshold_ms(schedule: Schedule) -> u64 {
 
 fn name_of(period: Period) -> String {
     let hours = period.begins().0 / PeriodKind::Hourly.ms();
-    format!("{}-{}", period.kind.name(), day_and_hour(hours, period.kind == PeriodKind::Hourly))
+    format!(
+        "{}-{}",
+        period.kind.name(),
+        day_and_hour(
+            hours,
+            if period.kind == PeriodKind::Hourly { DatePrecision::Hour } else { DatePrecision::Day }
+        )
+    )
 }
 
 impl Catalog {
@@ -101,7 +114,7 @@ impl Catalog {
     }
 
     pub(crate) fn commit_scheduled(&mut self, directory: FileId, name: &str, period: Period, at: UnixMs) {
-        let number = self.commit_snapshot(directory, name, true, at);
+        let number = self.commit_snapshot(directory, name, TakenBy::Schedule, at);
         let stamp = Stamp { record: self.applied, steady: self.trash.time(at), period: Some(period) };
         self.snapshots.ledger.stamps.insert(number, stamp);
         self.snapshots.ledger.last_scheduled.insert((directory, period.kind), stamp);
@@ -226,11 +239,11 @@ pub(crate) fn format_second(at: UnixMs) -> String {
     let hours = seconds / 3_600;
     let minute = seconds / 60 % 60;
     let second = seconds % 60;
-    format!("{}T{:02}{minute:02}{second:02}Z", day_and_hour(hours, false), hours % 24)
+    format!("{}T{:02}{minute:02}{second:02}Z", day_and_hour(hours, DatePrecision::Day), hours % 24)
 }
 
-/// Formats a number of hours since 1970 as `2026-12-23`, followed by `T05Z` if `with_hour` is set.
-fn day_and_hour(hours: u64, with_hour: bool) -> String {
+/// Formats a number of hours since 1970 as `2026-12-23`, followed by `T05Z` if `precision` is `Hour`.
+fn day_and_hour(hours: u64, precision: DatePrecision) -> String {
     // Years start in March here, so that the leap day comes last.
     let days = hours / 24 + 719_468;
     let era = days / 146_097;
@@ -242,7 +255,7 @@ fn day_and_hour(hours: u64, with_hour: bool) -> String {
     let (month, year_carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
     let year = era * 400 + year_of_era + year_carry;
     let date = format!("{year:04}-{month:02}-{day:02}");
-    if with_hour { format!("{date}T{:02}Z", hours % 24) } else { date }
+    if precision == DatePrecision::Hour { format!("{date}T{:02}Z", hours % 24) } else { date }
 }
 
 #[cfg(test)]
@@ -257,8 +270,8 @@ mod tests {
             (24 * 11_016, "2000-02-29"),
             (24 * 20_810, "2026-12-23"),
         ] {
-            assert_eq!(day_and_hour(hours + 5, false), text);
+            assert_eq!(day_and_hour(hours + 5, DatePrecision::Day), text);
         }
-        assert_eq!(day_and_hour(24 * 20_810 + 5, true), "2026-12-23T05Z");
+        assert_eq!(day_and_hour(24 * 20_810 + 5, DatePrecision::Hour), "2026-12-23T05Z");
     }
 }

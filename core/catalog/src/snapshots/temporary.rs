@@ -5,10 +5,10 @@ use alloc::format;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-use super::Ledger;
+use super::{Ledger, TakenBy};
 use crate::Catalog;
 use crate::apply::Plan;
-use crate::changes::{Discard, Retention};
+use crate::changes::{DeleteScope, Discard, Retention};
 use crate::names::path::Path;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -64,7 +64,7 @@ impl Catalog {
         args: &TemporarySnapshotArgs<'_>,
         at: UnixMs,
     ) {
-        let snapshot = Some(self.commit_snapshot(directory, args.name, false, at));
+        let snapshot = Some(self.commit_snapshot(directory, args.name, TakenBy::Request, at));
         let temporary = TemporarySnapshot { snapshot, by: args.identity.clone(), copy: args.copy.into() };
         self.snapshots.ledger.temporary.insert(args.pack, temporary);
     }
@@ -77,7 +77,7 @@ impl Catalog {
         };
         snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
         // A node that is older than the pack cannot be its client's copy.
-        if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, true, 0)
+        if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, DeleteScope::Tree, 0)
             && discard.node > pack
         {
             self.commit_discard(&Discard { retention: Retention::while_open(0), ..discard }, at);

@@ -13,6 +13,12 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::{Edit, FencingToken, Identity, MIRROR_SNAPSHOT_PREFIX};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SnapshotLifetime {
+    Temporary,
+    Lasting,
+}
+
 impl Catalog {
     /// Rejects a change that would break a standby, or that comes from a fenced mirror.
     pub(crate) fn check_standby_rules(&self, change: &Change) -> Result<(), MasterError> {
@@ -36,13 +42,15 @@ impl Catalog {
             | Change::KeepSnapshots { .. } => return Ok(()),
             Change::GrantTail { file, .. } if self.packs.contains(file) => return Ok(()),
             Change::ScheduledSnapshot { directory, .. } => {
-                return self.check_snapshot_near_standby(*directory, false);
+                return self.check_snapshot_near_standby(*directory, SnapshotLifetime::Lasting);
             }
             Change::Snapshot { path, .. } | Change::BorrowSnapshot { path, .. } => {
                 let is_temporary = matches!(change, Change::BorrowSnapshot { .. });
-                return self
-                    .node_at(path)
-                    .map_or(Ok(()), |id| self.check_snapshot_near_standby(id, is_temporary));
+                return self.node_at(path).map_or(Ok(()), |id| {
+                    let lifetime =
+                        if is_temporary { SnapshotLifetime::Temporary } else { SnapshotLifetime::Lasting };
+                    self.check_snapshot_near_standby(id, lifetime)
+                });
             }
             Change::RestoreSnapshot { path, .. } | Change::DeleteWithSnapshots { path, .. } => {
                 if let Some(standby) = self.node_at(path).and_then(|id| self.standby_below(id)) {
@@ -72,7 +80,7 @@ impl Catalog {
             Change::Chmod { .. } | Change::Chown { .. } | Change::SetModified { .. } | Change::Publish { .. }
         );
         let at = |path: &str| {
-            let (node, _) = self.deepest_at(path);
+            let node = self.deepest_at(path).node;
             if follows_link { self.namespace.link_target(node) } else { node }
         };
         // Its sources are only read.
@@ -104,10 +112,14 @@ impl Catalog {
         MasterError::invalid(Reason::ReadOnlySnapshot, format!("{name} is a standby, which shows a snapshot"))
     }
 
-    fn check_snapshot_near_standby(&self, directory: FileId, is_temporary: bool) -> Result<(), MasterError> {
+    fn check_snapshot_near_standby(
+        &self,
+        directory: FileId,
+        lifetime: SnapshotLifetime,
+    ) -> Result<(), MasterError> {
         let above = self.standby_above(directory);
         // The mirror could not delete a directory that has snapshots.
-        if !is_temporary && above.is_some_and(|(standby, _)| standby != directory) {
+        if lifetime == SnapshotLifetime::Lasting && above.is_some_and(|(standby, _)| standby != directory) {
             return invalid(
                 "a directory inside a standby cannot have snapshots; take one of the standby".into(),
             );

@@ -3,6 +3,7 @@
 use super::*;
 use alloc::collections::BTreeMap;
 use cairn_core_types::message::{Difference, DifferenceKind, QuotaLimits};
+use cairn_core_types::page::EntryPage;
 
 pub(super) struct Fixture {
     pub(super) catalog: Catalog,
@@ -116,12 +117,12 @@ impl Fixture {
     }
 
     pub(super) fn trash_of(&self, user: &str) -> Vec<String> {
-        let (entries, _) = self.catalog.list_trash(&caller(user), None, 0xffff, u64::MAX);
+        let EntryPage { entries, .. } = self.catalog.list_trash(&caller(user), None, 0xffff, u64::MAX);
         entries.into_iter().map(|entry| format!("{} {} by {}", entry.id, entry.path, entry.by)).collect()
     }
 
     pub(super) fn names(&self, path: &str) -> Vec<String> {
-        let (entries, _) = self.catalog.list(&caller("root"), path, None, 1000).unwrap();
+        let EntryPage { entries, .. } = self.catalog.list(&caller("root"), path, None, 1000).unwrap();
         entries.into_iter().map(|entry| entry.path).collect()
     }
 

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use cairn_core_types::id::{FileId, TrashId};
 use cairn_core_types::message::{Deletion, FileToDelete};
+use cairn_core_types::page::EntryPage;
 use cairn_core_types::time::UnixMs;
 use proptest::prelude::*;
 
@@ -157,7 +158,7 @@ impl Run {
 
     /// Moves `path` to the model's trash, under the entry that the catalog has just created.
     fn discard(&mut self, path: &str) -> TrashId {
-        let (entries, _) = self.catalog.list_trash(&caller("u"), None, 1000, u64::MAX);
+        let EntryPage { entries, .. } = self.catalog.list_trash(&caller("u"), None, 1000, u64::MAX);
         let entry = entries.last().expect("the catalog has created a trash entry").id;
         let tree = self.model.cut(path);
         assert!(self.model.trash.insert(entry, (path.into(), tree)).is_none());
@@ -268,7 +269,7 @@ impl Run {
     /// Collects all paths of the catalog, each with whether it is a directory.
     fn walk(&self, path: &str, found: &mut BTreeMap<String, bool>) {
         let listed = if path.is_empty() { "/" } else { path };
-        let (entries, _) = self.catalog.list(&caller("u"), listed, None, 1000).unwrap();
+        let EntryPage { entries, .. } = self.catalog.list(&caller("u"), listed, None, 1000).unwrap();
         for entry in entries {
             let child = format!("{path}/{}", entry.path);
             found.insert(child.clone(), entry.directory);

@@ -10,6 +10,7 @@ mod whiteouts;
 use super::*;
 use alloc::collections::BTreeMap;
 use cairn_core_types::message::{Lock, LockKind, LockPlace};
+use cairn_core_types::page::EntryPage;
 use proptest::prelude::*;
 
 fn set_attributes(user: &str, file: FileId, mode: Option<u16>, modified: Option<UnixMs>) -> Change {
@@ -51,7 +52,7 @@ fn unlinked_file_stays_usable_and_cannot_be_restored() {
     let (bobs_pack, _) = fixture.open_pack("bob");
     assert!(matches!(fixture.edit("bob", bobs_pack, vec![zeros(file)])[..], [Edited::Refused(_)]));
     fixture.ok(set_attributes("ann", file, Some(0o600), Some(UnixMs(7))));
-    assert_eq!(fixture.catalog.list_trash(&caller("ann"), None, 10, DAY).0, []);
+    assert_eq!(fixture.catalog.list_trash(&caller("ann"), None, 10, DAY).entries, []);
     let restore =
         |entry| Change::Restore { identity: caller("ann"), entry, path: "/f".into(), to: Some("/g".into()) };
     fixture.refused(restore(None));
@@ -188,7 +189,7 @@ fn a_file_lives_as_long_as_its_last_name() {
         let status = status(&fixture, path).unwrap();
         assert_eq!((status.node, status.length, status.names), (file, 100, 3), "{path}");
     }
-    let (listed, _) = fixture.catalog.list(&caller("ann"), "/e", None, 10).unwrap();
+    let EntryPage { entries: listed, .. } = fixture.catalog.list(&caller("ann"), "/e", None, 10).unwrap();
     assert_eq!((&*listed[0].path, listed[0].node, listed[0].length), ("g", file, 100));
     // A hard link is not replaced by another link to the same file.
     assert_eq!(fixture.ok(posix_rename("ann", "/h", "/e/g", true)), MasterReply::Trashed(TrashId(0)));

@@ -173,7 +173,7 @@ proptest! {
             let catalog = &fixture.catalog;
             prop_assert_eq!(catalog.check_invariants(), Ok(()));
             for top in ["/", &path, &other].into_iter().filter_map(|path| catalog.file_at(path)) {
-                let tails = catalog.tails_after(FileId(0)).filter(|(file, _)| catalog.is_below(*file, top));
+                let tails = catalog.open_tails().filter(|(file, _)| catalog.is_below(*file, top));
                 prop_assert_eq!(catalog.tails_below(top), tails.map(|(_, tail)| tail).collect::<Vec<_>>());
                 let scanned = catalog.snapshots.directories().filter(|directory| catalog.is_below(*directory, top));
                 let indexed: BTreeSet<FileId> = catalog.namespace.marked_below(top, Mark::Snapshots).collect();

@@ -63,7 +63,7 @@ fn readers_see_only_what_is_published() {
     fixture.catalog = fixture.checkpointed();
     fixture.ok(make_directory(&mirror, "/d/c"));
     assert_eq!(fixture.names("/d"), ["a"]);
-    assert_eq!(fixture.catalog.list(&caller("ann"), "/", None, 1).unwrap().0[0].length, 1);
+    assert_eq!(fixture.catalog.list(&caller("ann"), "/", None, 1).unwrap().entries[0].length, 1);
     assert_eq!(fixture.catalog.stat_file(&caller("ann"), id).unwrap().length, 1);
     assert!(fixture.catalog.stat_file(&caller("ann"), unpublished).is_err());
     fixture.refused_for("but its source has", commit(&mirror, 2));

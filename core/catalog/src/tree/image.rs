@@ -30,6 +30,12 @@ const SHARED: u8 = 4;
 /// With each piece, the writer measures this many times as many bytes of the last page.
 const MEASURED_PIECES: usize = 4;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PageSharing {
+    Shared,
+    Exclusive,
+}
+
 /// The contents of an image file: trees, and opaque bytes.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Image {
@@ -174,7 +180,7 @@ impl ImageWriter {
     fn step(&mut self, out: &mut Vec<u8>) {
         let Some(Step { page, child_offsets, is_shared }) = self.path.last() else {
             return match self.image.trees.get(self.roots.len()) {
-                Some(tree) => self.descend(tree.root.clone(), true),
+                Some(tree) => self.descend(tree.root.clone(), PageSharing::Shared),
                 None => self.end(out),
             };
         };
@@ -183,7 +189,8 @@ impl ImageWriter {
             Page::Inner(inner) => match inner.children.get(child_offsets.len()) {
                 Some(child) => {
                     let is_shared = Arc::strong_count(child) > 1;
-                    return self.descend(child.clone(), is_shared);
+                    let sharing = if is_shared { PageSharing::Shared } else { PageSharing::Exclusive };
+                    return self.descend(child.clone(), sharing);
                 }
                 None => (INNER, inner.write(child_offsets)),
             },
@@ -199,10 +206,14 @@ impl ImageWriter {
     }
 
     /// Descends into `page`, unless it is shared and already written.
-    fn descend(&mut self, page: Arc<Page>, is_shared: bool) {
+    fn descend(&mut self, page: Arc<Page>, sharing: PageSharing) {
         match self.written.0.get(&address_of(&page)) {
-            Some(at) if is_shared => self.record_offset(*at),
-            _ => self.path.push(Step { page, child_offsets: Vec::new(), is_shared }),
+            Some(at) if sharing == PageSharing::Shared => self.record_offset(*at),
+            _ => self.path.push(Step {
+                page,
+                child_offsets: Vec::new(),
+                is_shared: sharing == PageSharing::Shared,
+            }),
         }
     }
 

@@ -40,6 +40,11 @@ std::thread_local! {
     pub(crate) static LOOKUPS: core::cell::Cell<u64> = const { core::cell::Cell::new(0) };
 }
 
+struct Insertion {
+    is_new: bool,
+    split: Split,
+}
+
 #[derive(Clone, Debug, Hash)]
 enum Page {
     Leaf(Leaf),
@@ -95,7 +100,7 @@ impl Tree {
 
     /// Inserts or replaces an entry. Returns whether the key is new.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) -> bool {
-        let (is_new, split) = Arc::make_mut(&mut self.root).insert(key, value);
+        let Insertion { is_new, split } = Arc::make_mut(&mut self.root).insert(key, value);
         if let Some((from, right)) = split {
             let left = core::mem::take(&mut self.root);
             let keys = Vec::from([from]);
@@ -152,7 +157,7 @@ impl Default for Page {
 }
 
 impl Page {
-    fn insert(&mut self, key: &[u8], value: &[u8]) -> (bool, Split) {
+    fn insert(&mut self, key: &[u8], value: &[u8]) -> Insertion {
         match self {
             Page::Leaf(leaf) => {
                 let position = leaf.seek(key);
@@ -160,16 +165,19 @@ impl Page {
                 let is_last = position.at == leaf.len();
                 leaf.put(&position, key, value);
                 let split = if leaf.len() > LEAF_BYTES.get() { leaf.split(is_last) } else { None };
-                (position.found.is_none(), split.map(|(from, right)| (from, Page::Leaf(right))))
+                Insertion {
+                    is_new: position.found.is_none(),
+                    split: split.map(|(from, right)| (from, Page::Leaf(right))),
+                }
             }
             Page::Inner(inner) => {
                 let at = inner.child_index(key);
-                let (is_new, split) = Arc::make_mut(&mut inner.children[at]).insert(key, value);
+                let Insertion { is_new, split } = Arc::make_mut(&mut inner.children[at]).insert(key, value);
                 if let Some((from, right)) = split {
                     inner.keys.insert(at, from);
                     inner.children.insert(at + 1, Arc::new(right));
                 }
-                (is_new, inner.split(at + 2 == inner.children.len()))
+                Insertion { is_new, split: inner.split(at + 2 == inner.children.len()) }
             }
         }
     }

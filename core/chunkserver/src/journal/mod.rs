@@ -20,6 +20,7 @@ use super::event::Waiter;
 use super::stream::dedup::WriterSequences;
 use super::volume::script::Script;
 use super::volume::{PerVolume, names};
+use crate::out::SyncMode;
 use cairn_core_types::codec::{self, DecodeError};
 use cairn_core_types::disk::{DiskPath, DiskRequest};
 use cairn_core_types::id::{BootId, ChunkId, ChunkVersion, SessionId, VolumeId, WriterId};
@@ -31,6 +32,11 @@ use cairn_core_types::violation;
 
 /// The journals of all volumes.
 pub(super) type Journals = PerVolume<Journal>;
+
+struct WrittenBatch {
+    resumable: Vec<Waiter>,
+    needs_sync: bool,
+}
 
 /// The progress of a journal's final sync at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -274,7 +280,7 @@ impl Journal {
                 waiters.push((pending.waiter, pending.sync));
             }
         }
-        Some(self.start_batch(batch, waiters, sync))
+        Some(self.start_batch(batch, waiters, if sync { SyncMode::Sync } else { SyncMode::NoSync }))
     }
 
     /// Starts an end marker, an empty batch written when the journal is idle. It lets recovery distinguish
@@ -284,18 +290,30 @@ impl Journal {
             return None;
         }
         let batch = BatchWriter::new(self.end, self.durable_end, self.next_index);
-        let write = self.start_batch(batch, Vec::new(), false);
+        let write = self.start_batch(batch, Vec::new(), SyncMode::NoSync);
         self.has_end_marker = true;
         Some(write)
     }
 
-    fn start_batch(&mut self, batch: BatchWriter, waiters: Vec<(Waiter, bool)>, sync: bool) -> (u64, Bytes) {
+    fn start_batch(
+        &mut self,
+        batch: BatchWriter,
+        waiters: Vec<(Waiter, bool)>,
+        sync_mode: SyncMode,
+    ) -> (u64, Bytes) {
         let start = batch.start();
         let records = batch.records();
         let bytes = Bytes::from(batch.finish());
         self.has_end_marker = false;
         let end = start + bytes.len() as u64;
-        self.in_flight = Some(InFlightBatch { start, end, bytes: bytes.clone(), records, waiters, sync });
+        self.in_flight = Some(InFlightBatch {
+            start,
+            end,
+            bytes: bytes.clone(),
+            records,
+            waiters,
+            sync: sync_mode == SyncMode::Sync,
+        });
         (start, bytes)
     }
 
@@ -313,8 +331,8 @@ impl Journal {
         self.in_flight.as_ref().map(|batch| (batch.start, batch.bytes.clone()))
     }
 
-    /// Completes the write of the batch. Returns the waiters to resume, and whether a sync must follow.
-    fn on_written(&mut self) -> Result<(Vec<Waiter>, bool), Violation> {
+    /// Completes the write of the batch.
+    fn on_written(&mut self) -> Result<WrittenBatch, Violation> {
         let Some(in_flight) = self.in_flight.as_mut() else {
             return Err(violation!("a journal write completed without a batch in flight"));
         };
@@ -329,7 +347,7 @@ impl Journal {
         if !sync {
             self.complete_batch();
         }
-        Ok((resumable, sync))
+        Ok(WrittenBatch { resumable, needs_sync: sync })
     }
 
     /// Completes the sync of the batch and returns the waiters to resume.

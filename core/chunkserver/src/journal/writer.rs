@@ -70,7 +70,7 @@ impl Journals {
             }
             Err(error) => return cx.fail_volume(volume, "its journal can't be written", &error),
         }
-        let (waiters, sync) = match self[volume].on_written() {
+        let super::WrittenBatch { resumable: waiters, needs_sync: sync } = match self[volume].on_written() {
             Ok(progress) => progress,
             Err(violation) => return cx.report_violation(violation),
         };

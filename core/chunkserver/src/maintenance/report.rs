@@ -88,7 +88,7 @@ impl Reports {
             return cx.send_to_master(FromServer::ReportReady);
         }
         let report = self.completed + 1;
-        let mut remaining = reported_in(store, ChunkId(0)..=END_OF_REPORT).peekable();
+        let mut remaining = reported_in(store, ChunkId::MIN..=END_OF_REPORT).peekable();
         loop {
             let replicas = remaining.by_ref().take(REPLICAS_PER_REPORT_PAGE.get()).collect();
             let last = remaining.peek().is_none();

@@ -14,6 +14,7 @@ use crate::out::{Continuation, ScanTarget};
 use crate::replica::changes::Changes;
 use crate::store::Store;
 use crate::volume::names;
+use crate::volume::names::ChunkFile;
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::limits::Limit;
@@ -58,9 +59,11 @@ impl Scan {
         // The length of each data file, and whether there is a sidecar.
         let mut files: BTreeMap<ChunkId, (Option<u64>, bool)> = BTreeMap::new();
         for entry in entries {
-            match names::parse(&entry.name).filter(|(cluster, ..)| *cluster == cx.cluster) {
-                Some((_, chunk, true)) => files.entry(chunk).or_default().1 = true,
-                Some((_, chunk, false)) => files.entry(chunk).or_default().0 = Some(entry.length),
+            match names::parse(&entry.name).filter(|file| file.cluster == cx.cluster) {
+                Some(ChunkFile { chunk, is_sidecar: true, .. }) => files.entry(chunk).or_default().1 = true,
+                Some(ChunkFile { chunk, is_sidecar: false, .. }) => {
+                    files.entry(chunk).or_default().0 = Some(entry.length)
+                }
                 None => {}
             }
         }

@@ -28,6 +28,12 @@ use cairn_core_types::time::{Span, Time};
 /// spin.
 const MIN_READ_COST: u64 = 512 * 1024;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CheckCause {
+    Order,
+    Scrub,
+}
+
 /// A replica being checked.
 #[derive(Clone, Debug, Hash)]
 struct Check {
@@ -151,7 +157,7 @@ impl Scrubs {
             scrubber.next = Some(cx.now + Span::from_ms(1));
         } else {
             scrubber.current = Some(chunk);
-            self.start_check(cx, store, chunk, false);
+            self.start_check(cx, store, chunk, CheckCause::Scrub);
         }
     }
 
@@ -175,18 +181,28 @@ impl Scrubs {
                 reached!("scrub.ordered_meanwhile");
                 check.is_ordered = true;
             }
-            None => self.start_check(cx, store, chunk, true),
+            None => self.start_check(cx, store, chunk, CheckCause::Order),
         }
     }
 
-    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, is_ordered: bool) {
+    fn start_check(&mut self, cx: &mut Context, store: &mut Store, chunk: ChunkId, cause: CheckCause) {
         let Some(replica) = store.replicas.require(cx, chunk) else { return };
         let Replica { generation, volume, length, .. } = *replica;
         let unsealed = replica.unsealed.is_some();
         // Bypass the checksum cache for a sealed replica, so that the sidecar on disk is verified too.
         let checksums = if unsealed { store.checksums_of(chunk) } else { None };
         let has_checksums = checksums.is_some();
-        self.checks.insert(chunk, Check { generation, volume, offset: 0, length, checksums, is_ordered });
+        self.checks.insert(
+            chunk,
+            Check {
+                generation,
+                volume,
+                offset: 0,
+                length,
+                checksums,
+                is_ordered: cause == CheckCause::Order,
+            },
+        );
         if has_checksums {
             self.check_step(cx, store, chunk);
         } else {

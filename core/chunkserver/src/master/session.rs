@@ -19,6 +19,7 @@ use super::latency::Latencies;
 use crate::context::Context;
 use crate::event::{Event, Waiter};
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::store::Store;
 use cairn_core_types::config::ms;
 use cairn_core_types::disk::DiskResult;
@@ -264,7 +265,7 @@ impl Session {
     fn register_with(&mut self, cx: &mut Context, store: &Store, master: Peer, flags: u32) {
         let register = FromServer::Register {
             server: cx.server,
-            cluster: Some(cx.cluster).filter(|c| c.0 != 0),
+            cluster: cx.cluster.non_zero(),
             boot: cx.setup.boot,
             process: cx.setup.process,
             address: cx.setup.address.clone(),
@@ -395,7 +396,7 @@ impl Session {
         message: &ToServer,
     ) -> bool {
         if self.candidate.as_ref().is_some_and(|candidate| candidate.is_at(from)) {
-            let is_own_cluster = |cluster: ClusterId| cx.cluster.0 == 0 || cx.cluster == cluster;
+            let is_own_cluster = |cluster: ClusterId| cx.cluster.non_zero().is_none_or(|own| own == cluster);
             if !matches!(message, ToServer::Registered { cluster, .. } if is_own_cluster(*cluster)) {
                 // Whatever the candidate's objection, the current master may still respond.
                 close_master(cx, guard, from.clone());
@@ -463,7 +464,7 @@ impl Session {
         if has_others && matches!(self.phase, Phase::Registering(_)) {
             return self.on_declined(cx, guard, reason);
         }
-        cx.out.halt(format!("the master at {master} refused this chunkserver: {reason}"), true);
+        cx.out.fail(format!("the master at {master} refused this chunkserver: {reason}"));
     }
 
     /// Handles a declined registration. The chunkserver takes no orders from this master and keeps all data,
@@ -499,7 +500,7 @@ impl Session {
             }
             _ => return,
         };
-        if cx.cluster.0 != 0 && cx.cluster != cluster {
+        if cx.cluster.non_zero().is_some_and(|own| own != cluster) {
             let own_cluster = cx.cluster;
             let text = format!(
                 "this chunkserver's volumes belong to {own_cluster}, the master to {cluster}; configure the \
@@ -564,7 +565,13 @@ impl Session {
             .filter(|volume| store.volumes[*volume].is_in_service())
         {
             // Measure the volume's sync time with a no-op record. No chunk has id 0.
-            store.log(cx, volume, alloc::vec![Record::Forget { chunk: ChunkId(0) }], Waiter::None, true);
+            store.log(
+                cx,
+                volume,
+                alloc::vec![Record::Forget { chunk: ChunkId::NONE }],
+                Waiter::None,
+                SyncMode::Sync,
+            );
         }
     }
 

@@ -12,6 +12,7 @@ use super::fence::VoteSubject;
 use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::replica::sidecar::whole_crc;
 use crate::replica::{Replica, Stored, Unsealed};
 use crate::volume::names;
@@ -164,7 +165,7 @@ impl Completing {
             return subject.vote_current_prefix(env, volume);
         }
         if replica.length == 0 {
-            job.create_empty_file(env, true);
+            job.create_empty_file(env, SyncMode::Sync);
         }
         // The new length will be journaled without data, so the file must hold all of it durably.
         job.write_back_replica(env);
@@ -232,7 +233,7 @@ impl Completing {
         records.extend(replica.ready_records(0));
         records.push(Record::Fenced { chunk, fence: version });
         self.phase = Phase::Logging;
-        env.store.log(env.cx, volume, records, self.job.waiter(), true);
+        env.store.log(env.cx, volume, records, self.job.waiter(), SyncMode::Sync);
         Some(Suspended)
     }
 }

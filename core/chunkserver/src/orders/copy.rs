@@ -10,9 +10,10 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::job::{Job, JobContext, JobEvent, JobKind, ReplicaStage, Suspended};
 use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use super::reconstruct::ShardComputation;
+use crate::out::SyncMode;
 use crate::quarantine::{quarantine_steps, sidecar_steps};
 use crate::replica::blocks::read_step;
 use crate::replica::sidecar::{Sidecar, whole_crc};
@@ -155,10 +156,12 @@ impl JobKind for Copying {
         true
     }
 
-    fn is_forgotten(&self, is_unsealed: bool) -> bool {
+    fn is_forgotten(&self, stage: ReplicaStage) -> bool {
         match self.phase {
             _ if self.avoids_old => false,
-            Phase::ForgettingOld | Phase::QuarantiningOld | Phase::Forgetting => is_unsealed,
+            Phase::ForgettingOld | Phase::QuarantiningOld | Phase::Forgetting => {
+                stage == ReplicaStage::Unsealed
+            }
             // An intact replica that is being moved stays valid until the move completes.
             Phase::Finishing => !self.keeps_old,
             _ => false,
@@ -372,7 +375,7 @@ impl Copying {
         let script = &mut self.job.script;
         let sidecar =
             Sidecar { cluster, sealed, blocks: self.checksums.clone(), unsynced: None, journaled: false };
-        sidecar.stage(script, self.job.volume, true);
+        sidecar.stage(script, self.job.volume, SyncMode::Sync);
         self.phase = Phase::StagingSidecar;
         self.run_script(env, None)
     }

@@ -3,7 +3,7 @@
 
 use alloc::format;
 
-use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
+use super::job::{Job, JobContext, JobEvent, JobKind, ReplicaStage, Suspended};
 use crate::quarantine::{quarantine_steps, sidecar_steps};
 use crate::replica::Replica;
 use cairn_core_types::disk::DiskResult;
@@ -12,6 +12,12 @@ use cairn_core_types::invariant_violated;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::{DropReason, FromServer};
 use cairn_core_types::reached;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DropOutcome {
+    Dropped,
+    Kept,
+}
 
 /// A job that moves a replica to the quarantine.
 #[derive(Clone, Debug, Hash)]
@@ -60,8 +66,8 @@ impl JobKind for Dropping {
         true
     }
 
-    fn is_forgotten(&self, is_unsealed: bool) -> bool {
-        matches!(self.phase, Phase::Forgetting | Phase::Finishing) && is_unsealed
+    fn is_forgotten(&self, stage: ReplicaStage) -> bool {
+        matches!(self.phase, Phase::Forgetting | Phase::Finishing) && stage == ReplicaStage::Unsealed
     }
 }
 
@@ -77,11 +83,11 @@ impl Dropping {
         if reason == DropReason::Unknown {
             // Only masters of earlier releases send this reason, and they do so even when it is their own log
             // that is wrong.
-            return report_drop(env, chunk, version, false);
+            return report_drop(env, chunk, version, DropOutcome::Kept);
         }
         let Some(replica) = env.store.replicas.get(&chunk) else {
             reached!("drop.absent");
-            return report_drop(env, chunk, version, true);
+            return report_drop(env, chunk, version, DropOutcome::Dropped);
         };
         job.volume = replica.volume;
         // Rule 14: the order names a version and a volume, and the replica may have advanced since.
@@ -89,7 +95,7 @@ impl Dropping {
         let is_other_replica = current.identity().volume != volume || replica.version > version;
         if !current.is_in_service() || is_other_replica {
             reached!("drop.refused");
-            return report_drop(env, chunk, version, false);
+            return report_drop(env, chunk, version, DropOutcome::Kept);
         }
         let fence = replica.version;
         let mut drop = Dropping { job, version, reason, phase: Phase::AwaitingStreamIdle };
@@ -110,7 +116,7 @@ impl Dropping {
                 env.cx.out,
                 "{chunk} has advanced beyond its drop order, or is being written"
             );
-            return report_drop(env, chunk, self.version, false);
+            return report_drop(env, chunk, self.version, DropOutcome::Kept);
         }
         env.cx.out.note(Level::Info, format!("dropping {chunk}: {:?}", self.reason));
         env.store.renew_generation(chunk);
@@ -151,7 +157,7 @@ impl Dropping {
                     env.quarantine.purge_now(env.cx, chunk);
                 }
                 env.quarantine.release_duplicates(env.cx, env.store, chunk);
-                report_drop(env, chunk, version, true)
+                report_drop(env, chunk, version, DropOutcome::Dropped)
             }
             Err(error) => {
                 reached!("drop.failed");
@@ -160,14 +166,19 @@ impl Dropping {
                     chunk,
                     &format!("it could not be moved to the quarantine: {error}"),
                 );
-                report_drop(env, chunk, version, false)
+                report_drop(env, chunk, version, DropOutcome::Kept)
             }
         }
     }
 }
 
 /// Responds to the master and ends the job.
-fn report_drop<T>(env: &mut JobContext, chunk: ChunkId, version: ChunkVersion, dropped: bool) -> Option<T> {
-    env.cx.send_to_master(FromServer::DropDone { chunk, version, dropped });
+fn report_drop<T>(
+    env: &mut JobContext,
+    chunk: ChunkId,
+    version: ChunkVersion,
+    outcome: DropOutcome,
+) -> Option<T> {
+    env.cx.send_to_master(FromServer::DropDone { chunk, version, dropped: outcome == DropOutcome::Dropped });
     None
 }

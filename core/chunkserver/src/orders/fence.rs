@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::replica::tombstones::Tombstone;
 use cairn_core_types::disk::DiskResult;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability, Incarnation};
@@ -174,7 +175,8 @@ impl Fencing {
         records.extend(replica.opened_records());
         records.push(Record::Fenced { chunk, fence: version });
         self.phase = Phase::Logging;
-        env.store.log(env.cx, volume, records, self.job.waiter(), self.durability == Durability::Sync);
+        let sync_mode = if self.durability == Durability::Sync { SyncMode::Sync } else { SyncMode::NoSync };
+        env.store.log(env.cx, volume, records, self.job.waiter(), sync_mode);
         Some(Suspended)
     }
 
@@ -195,7 +197,7 @@ impl Fencing {
         env.store.tombstones.insert(chunk, Tombstone { version, session, volume, is_durable: false });
         self.phase = Phase::Logging;
         let records = vec![Record::Tombstone { chunk, version, session }];
-        env.store.log(env.cx, volume, records, self.job.waiter(), true);
+        env.store.log(env.cx, volume, records, self.job.waiter(), SyncMode::Sync);
         Some(Suspended)
     }
 }

@@ -20,6 +20,7 @@ use alloc::vec::Vec;
 
 use super::Jobs;
 use super::job::{Job, JobContext, JobEvent, JobKind, Suspended, Task};
+use crate::out::SyncMode;
 use crate::replica::blocks::first_bad_block;
 use crate::replica::sidecar::Sidecar;
 use crate::replica::{Replica, Stored};
@@ -36,6 +37,12 @@ use cairn_core_types::time::Span;
 /// The delay before a postponed flush is retried.
 const RETRY_INTERVAL: Span = Span::from_ms(1_000);
 const DAMAGED_RETRY_INTERVAL: Span = Span::from_ms(10_000);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AfterFlush {
+    Retry,
+    Done,
+}
 
 /// A job that makes a sealed replica durable.
 #[derive(Clone, Debug, Hash)]
@@ -83,7 +90,7 @@ impl JobKind for Flushing {
                         self.job.chunk,
                         &format!("its bytes can't be synced: {error}"),
                     );
-                    end_flush(env, &self.job, false)
+                    end_flush(env, &self.job, AfterFlush::Done)
                 }
             },
             Phase::Finishing => self.run_script(env, Some(result)),
@@ -148,7 +155,7 @@ impl Flushing {
             }
             _ => {
                 env.store.mark_damaged(env.cx, self.job.chunk, "its sidecar is damaged");
-                return end_flush(env, &self.job, false);
+                return end_flush(env, &self.job, AfterFlush::Done);
             }
         }
         let inherited = replica.is_some_and(|r| r.stored() == Stored::Inherited);
@@ -201,7 +208,7 @@ impl Flushing {
                 chunk,
                 &format!("a block after offset {offset} fails its checksum"),
             );
-            return end_flush(env, &self.job, false);
+            return end_flush(env, &self.job, AfterFlush::Done);
         }
         self.phase = Phase::RewritingData { offset: offset + expected };
         let path = names::data(volume, env.cx.cluster, chunk);
@@ -219,8 +226,11 @@ impl Flushing {
         let Flushing { job: Job { chunk, volume, ref mut script, .. }, sealed, .. } = *self;
         let cluster = env.cx.cluster;
         let blocks = core::mem::take(&mut self.checksums);
-        let staged =
-            Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false }.stage(script, volume, true);
+        let staged = Sidecar { cluster, sealed, blocks, unsynced: None, journaled: false }.stage(
+            script,
+            volume,
+            SyncMode::Sync,
+        );
         script.step(DiskRequest::Rename { from: staged, to: names::meta(volume, cluster, chunk) });
         script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         self.phase = Phase::Finishing;
@@ -237,10 +247,10 @@ impl Flushing {
                 let was_logged = replica.logged.is_some();
                 if let Err(violation) = replica.mark_durable(chunk) {
                     env.cx.report_violation(violation);
-                    return end_flush(env, &self.job, false);
+                    return end_flush(env, &self.job, AfterFlush::Done);
                 }
                 if was_logged {
-                    env.store.forget_journaled_data(env.cx, self.job.volume, chunk, false);
+                    env.store.forget_journaled_data(env.cx, self.job.volume, chunk, SyncMode::NoSync);
                 }
                 env.cx.counters.flushed += 1;
                 // Some file systems omit a name from a directory listing while it is being replaced.
@@ -250,7 +260,7 @@ impl Flushing {
                     env.store.reinstate(env.cx, chunk);
                     env.store.report_replica_state(env.cx, chunk);
                 }
-                end_flush(env, &self.job, false)
+                end_flush(env, &self.job, AfterFlush::Done)
             }
             Err(error) => postpone_flush(env, &self.job, &error.to_string()),
         }
@@ -261,14 +271,14 @@ impl Flushing {
 fn postpone_flush(env: &mut JobContext, job: &Job, reason: &str) -> Option<Suspended> {
     reached!("flush.put_off");
     env.cx.out.note(Level::Warn, format!("{} can't be made durable yet: {reason}", job.chunk));
-    end_flush(env, job, true)
+    end_flush(env, job, AfterFlush::Retry)
 }
 
-/// Ends the job, and queues a retry if `retry` is set.
-fn end_flush(env: &mut JobContext, job: &Job, retry: bool) -> Option<Suspended> {
+/// Ends the job, and queues a retry if `next` is `Retry`.
+fn end_flush(env: &mut JobContext, job: &Job, next: AfterFlush) -> Option<Suspended> {
     let sealed = env.store.replicas.get(&job.chunk).is_some_and(|r| r.state() == ReplicaState::Sealed);
     // A damaged replica is retried too, because it can return to service only once it is durable.
     let delay = if sealed { RETRY_INTERVAL } else { DAMAGED_RETRY_INTERVAL };
-    env.store.flushers[job.volume].end(retry.then_some(env.cx.now + delay));
+    env.store.flushers[job.volume].end((next == AfterFlush::Retry).then_some(env.cx.now + delay));
     None
 }

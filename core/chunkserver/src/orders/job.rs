@@ -19,7 +19,7 @@ use super::seal::Sealing;
 use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
-use crate::out::Continuation;
+use crate::out::{Continuation, SyncMode};
 use crate::quarantine::Quarantine;
 use crate::replica::records::Logged;
 use crate::replica::replicas::StreamView;
@@ -32,6 +32,12 @@ use cairn_core_types::machine::Level;
 use cairn_core_types::message::ToServer;
 use cairn_core_types::reached;
 use cairn_core_types::time::Time;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplicaStage {
+    Unsealed,
+    Sealed,
+}
 
 /// The state common to all kinds of jobs.
 #[derive(Clone, Debug, Hash)]
@@ -83,7 +89,13 @@ impl Job {
 
     /// Logs that a volume's journal forgets the job's chunk, and resumes the job once that is durable.
     pub(super) fn log_forget(&self, env: &mut JobContext, volume: u16) -> Option<Suspended> {
-        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk: self.chunk }], self.waiter(), true);
+        env.store.log(
+            env.cx,
+            volume,
+            alloc::vec![Record::Forget { chunk: self.chunk }],
+            self.waiter(),
+            SyncMode::Sync,
+        );
         Some(Suspended)
     }
 
@@ -106,13 +118,13 @@ impl Job {
     }
 
     /// Adds the steps that create an empty chunk file.
-    pub(super) fn create_empty_file(&mut self, env: &JobContext, sync: bool) {
+    pub(super) fn create_empty_file(&mut self, env: &JobContext, sync_mode: SyncMode) {
         let Job { chunk, volume, ref mut script, .. } = *self;
         script.step(DiskRequest::MakeDir(names::dir(volume, chunk)));
         script.step(DiskRequest::SyncDir(DiskPath::new(volume, "chunks")));
         let path = names::data(volume, env.cx.cluster, chunk);
         script.step(DiskRequest::Write { path, offset: 0, data: Vec::new(), create: true });
-        if sync {
+        if sync_mode == SyncMode::Sync {
             // Recovery would treat a sidecar without its data file as damage.
             script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
         }
@@ -195,7 +207,7 @@ pub(super) trait JobKind {
     }
 
     /// Returns whether the journal has forgotten the replica or is about to.
-    fn is_forgotten(&self, _is_unsealed: bool) -> bool {
+    fn is_forgotten(&self, _stage: ReplicaStage) -> bool {
         false
     }
 

@@ -24,7 +24,7 @@ use self::copy::{Copying, Destination, Origin};
 use self::drop::Dropping;
 use self::fence::{Fencing, VoteSubject};
 use self::hung::Parked;
-use self::job::{Job, JobContext, JobEvent, Suspended, Task};
+use self::job::{Job, JobContext, JobEvent, ReplicaStage, Suspended, Task};
 use self::pull::RemoteChunk;
 use self::reconstruct::{ShardComputation, VerifyingParity};
 use self::restore::Restoring;
@@ -111,14 +111,13 @@ impl Jobs {
         let is_drop_queued = self.waiting.get(&chunk).is_some_and(|orders| orders.iter().any(is_drop));
         let task = task.as_ref();
         let parked = self.parked.get(&chunk).map(|parked| &parked.task);
-        let is_forgotten =
-            |is_unsealed| task.into_iter().chain(parked).any(|task| task.is_forgotten(is_unsealed));
+        let is_forgotten = |stage| task.into_iter().chain(parked).any(|task| task.is_forgotten(stage));
         locks.lock(
             chunk,
             Lock {
                 is_leaving: is_drop_queued || task.is_some_and(|task| task.is_leaving()),
-                forgets_sealed: is_forgotten(false),
-                forgets_unsealed: is_forgotten(true),
+                forgets_sealed: is_forgotten(ReplicaStage::Sealed),
+                forgets_unsealed: is_forgotten(ReplicaStage::Unsealed),
                 incoming: task.map(|task| (task.job().volume, task.copied_bytes())),
             },
         );

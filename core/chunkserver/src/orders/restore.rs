@@ -12,6 +12,7 @@ use super::fence::VoteSubject;
 use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use super::pull::{Pull, RemoteChunk, Sink, drive_pull};
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::replica::blocks::first_bad_block;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskPath, DiskRequest, DiskResult};
@@ -124,7 +125,7 @@ impl Restoring {
             stream.queue.clear();
         }
         env.store.end_stream(env.cx, self.job.chunk);
-        self.job.create_empty_file(env, true);
+        self.job.create_empty_file(env, SyncMode::Sync);
         self.job.write_back_replica(env);
         self.phase = Phase::Preparing;
         self.run_script(env, None)
@@ -203,7 +204,7 @@ impl Restoring {
         // "absent". A rewrite is atomic. If it fails, the replica is merely damaged again after a restart.
         env.store.journals[volume].request_rewrite();
         self.phase = Phase::Logging;
-        env.store.log(env.cx, volume, records, self.job.waiter(), true);
+        env.store.log(env.cx, volume, records, self.job.waiter(), SyncMode::Sync);
         Some(Suspended)
     }
 

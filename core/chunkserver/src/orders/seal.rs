@@ -19,6 +19,7 @@ use bytes::Bytes;
 use super::job::{Job, JobContext, JobEvent, JobKind, Suspended};
 use crate::event::Waiter;
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::replica::Stored;
 use crate::replica::records::Logged;
 use crate::replica::sidecar::{Sidecar, whole_crc};
@@ -146,7 +147,7 @@ impl Sealing {
         if length == 0 {
             // The replica may have been fenced before its file was created.
             reached!("seal.empty");
-            self.job.create_empty_file(env, !self.lazy);
+            self.job.create_empty_file(env, if self.lazy { SyncMode::NoSync } else { SyncMode::Sync });
         }
         self.logged = env.store.replicas.is_fully_journaled(chunk, length);
         if !self.logged {
@@ -168,7 +169,7 @@ impl Sealing {
             Ok(true) if self.logged => {
                 self.phase = Phase::Logging;
                 let records = alloc::vec![Record::Sealed { sealed: self.sealed }];
-                env.store.log(env.cx, volume, records, self.job.waiter(), true);
+                env.store.log(env.cx, volume, records, self.job.waiter(), SyncMode::Sync);
                 Some(Suspended)
             }
             Ok(true) => self.finish_seal(env),
@@ -214,7 +215,7 @@ impl Sealing {
         // The sidecar is about to supersede these records, so nothing waits for them. They are logged in case
         // writing the sidecar fails.
         let records = env.store.end_stream(env.cx, chunk);
-        env.store.log(env.cx, volume, records, Waiter::None, false);
+        env.store.log(env.cx, volume, records, Waiter::None, SyncMode::NoSync);
         let replica = env.store.replicas.require(env.cx, chunk)?;
         if replica.length < sealed.length {
             reached!("seal.short_replica");
@@ -269,7 +270,7 @@ impl Sealing {
             self.phase = Phase::Finishing;
             return self.run_script(env, None);
         }
-        let staged = sidecar.stage(script, volume, is_synced);
+        let staged = sidecar.stage(script, volume, if is_synced { SyncMode::Sync } else { SyncMode::NoSync });
         script.step(DiskRequest::Rename { from: staged, to: names::meta(volume, cluster, chunk) });
         if is_synced {
             script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
@@ -292,12 +293,14 @@ impl Sealing {
             return None;
         }
         let may_be_unsynced = self.logged && replica.stored() == Stored::Cached;
-        let stored = match self.lazy {
-            true if env.store.replicas.is_inherited(chunk) => Stored::Inherited,
-            true => Stored::Cached,
-            false if may_be_unsynced => Stored::Cached,
-            false if self.logged => Stored::Logged,
-            false => Stored::Durable,
+        let stored = if self.lazy && env.store.replicas.is_inherited(chunk) {
+            Stored::Inherited
+        } else if self.lazy || may_be_unsynced {
+            Stored::Cached
+        } else if self.logged {
+            Stored::Logged
+        } else {
+            Stored::Durable
         };
         let mut records = if self.logged { replica.snapshot(chunk) } else { Vec::new() };
         env.store.become_sealed(env.cx, volume, &self.sealed, core::mem::take(&mut self.checksums), stored);
@@ -311,7 +314,7 @@ impl Sealing {
             return None;
         }
         // No sync is needed: the sidecar already supersedes the journal's records of the unsealed replica.
-        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, false);
+        env.store.log(env.cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, SyncMode::NoSync);
         None
     }
 }

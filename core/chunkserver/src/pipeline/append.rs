@@ -15,7 +15,8 @@ use super::early_journal;
 use super::ready::acknowledge_again;
 use crate::context::Context;
 use crate::event::{Event, Waiter};
-use crate::out::{Continuation, CreateStep, StreamId};
+use crate::out::{Continuation, CreateStep, StreamId, SyncMode};
+use crate::replica::records::JournalEntry;
 use crate::replica::replicas::StreamView;
 use crate::replica::{Replica, Stored};
 use crate::store::Store;
@@ -31,6 +32,12 @@ use cairn_core_types::reached;
 /// The maximum number of in-flight records per chunk. Without it, tiny records would use far more memory than
 /// the window allows in bytes.
 const MAX_STAGED_RECORDS: usize = 16 * 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StreamOp {
+    Sync,
+    Write,
+}
 
 /// A record to be appended to a chunk.
 #[derive(Debug)]
@@ -79,7 +86,12 @@ pub(crate) fn on_created(
     step: CreateStep,
     result: DiskResult,
 ) {
-    if !complete_op(cx, store, id, result, matches!(step, CreateStep::SyncParent | CreateStep::SyncDir)) {
+    let op = if matches!(step, CreateStep::SyncParent | CreateStep::SyncDir) {
+        StreamOp::Sync
+    } else {
+        StreamOp::Write
+    };
+    if !complete_op(cx, store, id, result, op) {
         return;
     }
     let chunk = id.chunk;
@@ -238,7 +250,7 @@ pub(crate) fn on_appended(
     record: u64,
     result: DiskResult,
 ) {
-    if !complete_op(cx, store, id, result, false) {
+    if !complete_op(cx, store, id, result, StreamOp::Write) {
         return early_journal::on_write_failed(cx, store, id, record);
     }
     let Some(StreamView { stream, .. }) = store.replicas.require_stream(cx, id.chunk) else { return };
@@ -262,9 +274,9 @@ fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     }
     if is_journaled {
         reached!("append.journaled");
-        let records = store.extend_prefix(cx, chunk, end, true);
+        let records = store.extend_prefix(cx, chunk, end, JournalEntry::Data);
         store.exclude_from_report_scan(chunk);
-        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, true);
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, SyncMode::Sync);
     } else if !stream.entry_is_durable {
         sync_directory_entry(cx, store, id);
     } else if sync {
@@ -275,9 +287,10 @@ fn advance(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
             cx.out.disk(DiskRequest::Sync(path), Continuation::AppendSynced { stream: id, end });
         }
     } else {
-        let records = store.extend_prefix(cx, chunk, end, false);
+        let records = store.extend_prefix(cx, chunk, end, JournalEntry::LengthOnly);
         store.exclude_from_report_scan(chunk);
-        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, sync);
+        let sync_mode = if sync { SyncMode::Sync } else { SyncMode::NoSync };
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, sync_mode);
     }
 }
 
@@ -292,7 +305,7 @@ pub(crate) fn on_append_synced(
     if let Some(stream) = store.replicas.stream(id) {
         stream.syncing = false;
     }
-    if !complete_op(cx, store, id, result, true) {
+    if !complete_op(cx, store, id, result, StreamOp::Sync) {
         return;
     }
     let Some(replica) = store.replicas.require_mut(cx, chunk) else { return };
@@ -300,10 +313,10 @@ pub(crate) fn on_append_synced(
     if replica.stored() == Stored::Durable {
         replica.durable_to(end);
     }
-    let records = store.extend_prefix(cx, chunk, end, false);
+    let records = store.extend_prefix(cx, chunk, end, JournalEntry::LengthOnly);
     store.exclude_from_report_scan(chunk);
     if !records.is_empty() && store.volumes[volume].is_ready() {
-        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, true);
+        store.log(cx, volume, records, Waiter::Ready { stream: id, end }, SyncMode::Sync);
     }
     advance(cx, store, chunk);
     resume_if_quiesced(cx, store, chunk);
@@ -311,7 +324,7 @@ pub(crate) fn on_append_synced(
 
 /// Accounts for a completed disk operation of a stream. Returns false if it failed or the replica has changed
 /// since.
-fn complete_op(cx: &mut Context, store: &mut Store, id: StreamId, result: DiskResult, sync: bool) -> bool {
+fn complete_op(cx: &mut Context, store: &mut Store, id: StreamId, result: DiskResult, op: StreamOp) -> bool {
     let chunk = id.chunk;
     let Some(stream) = store.replicas.stream(id) else { return false };
     if stream.ops_in_flight == 0 {
@@ -324,11 +337,13 @@ fn complete_op(cx: &mut Context, store: &mut Store, id: StreamId, result: DiskRe
         // The acknowledged data is untouched, so the replica can still vote. A later sync would not recover
         // what a failed one lost.
         reached!("append.disk_full");
-        if sync {
+        if op == StreamOp::Sync {
             stream.queue.clear();
         }
         store.fail_stream(cx, chunk, ChunkError::NoSpace);
-        if sync && let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume) {
+        if op == StreamOp::Sync
+            && let Some(volume) = store.replicas.get(&chunk).map(|replica| replica.volume)
+        {
             // The failed sync may also have lost small writes that were acknowledged from the journal, so the
             // journal must keep them.
             store.mark_not_durable(cx, volume, chunk, &error.to_string());
@@ -339,7 +354,7 @@ fn complete_op(cx: &mut Context, store: &mut Store, id: StreamId, result: DiskRe
             // The file was removed from outside, and the acknowledged data with it.
             reached!("append.file_gone");
             store.mark_damaged(cx, chunk, "its file is gone");
-        } else if sync {
+        } else if op == StreamOp::Sync {
             // The state on disk is unknown, including the last block of the acknowledged prefix. A failed
             // sync is never retried.
             reached!("append.sync_error");

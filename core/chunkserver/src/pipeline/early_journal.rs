@@ -11,7 +11,8 @@ use alloc::boxed::Box;
 
 use crate::context::Context;
 use crate::event::{Event, Waiter};
-use crate::out::StreamId;
+use crate::out::{StreamId, SyncMode};
+use crate::replica::records::JournalEntry;
 use crate::replica::replicas::StreamView;
 use crate::store::Store;
 use crate::stream::EarlyRecord;
@@ -53,7 +54,7 @@ pub(super) fn start(cx: &mut Context, store: &mut Store, chunk: ChunkId) {
     reached!("append.journaled_early");
     stream.early = Some(Box::new(EarlyRecord { record, end, is_durable: false }));
     let records = replica.early_journal_records();
-    store.log(cx, volume, records, Waiter::Ready { stream: id, end }, true);
+    store.log(cx, volume, records, Waiter::Ready { stream: id, end }, SyncMode::Sync);
 }
 
 /// Adds the early record to the acknowledged prefix, if its chunk write has ended.
@@ -62,7 +63,7 @@ pub(super) fn on_written(cx: &mut Context, store: &mut Store, id: StreamId) {
     let Some(stream) = store.replicas.stream(id).filter(|stream| !stream.stopped) else { return };
     let is_written = stream.queue.front().is_some_and(|staged| staged.written);
     let Some(early) = stream.early.take_if(|_| is_written) else { return };
-    let _already_logged = store.extend_prefix(cx, id.chunk, early.end, true);
+    let _already_logged = store.extend_prefix(cx, id.chunk, early.end, JournalEntry::Data);
     store.exclude_from_report_scan(id.chunk);
     if early.is_durable {
         cx.emit(Event::RecordWritten { stream: id, end: early.end });

@@ -19,7 +19,7 @@ use super::{Quarantine, quarantine_steps};
 use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
-use crate::out::Continuation;
+use crate::out::{Continuation, SyncMode};
 use crate::replica::Replica;
 use crate::store::{DuplicateRecords, Store};
 use crate::volume::script::Script;
@@ -141,9 +141,7 @@ impl Quarantine {
     pub(crate) fn queue_deferred_duplicates(&mut self, cx: &Context, store: &mut Store) {
         let responding = (0..cx.setup.volumes).filter(|volume| store.volumes[*volume].is_in_service());
         let due: Vec<(u16, ChunkId)> = responding
-            .flat_map(|volume| {
-                store.duplicate_records.range((volume, ChunkId(0))..=(volume, ChunkId(u64::MAX)))
-            })
+            .flat_map(|volume| store.duplicate_records.range((volume, ChunkId::MIN)..=(volume, ChunkId::MAX)))
             .filter(|((_, chunk), duplicate)| duplicate.is_deferred && !store.locks.is_locked(*chunk))
             .map(|(key, _)| *key)
             .take(MAX_QUEUED_DEFERRED.get().saturating_sub(self.duplicates.len()))
@@ -278,7 +276,7 @@ impl Quarantine {
                         volume,
                         alloc::vec![Record::Forget { chunk }],
                         Waiter::Duplicate,
-                        true,
+                        SyncMode::Sync,
                     );
                 }
             }

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::out::Continuation;
 use crate::store::Store;
 use crate::volume::names;
+use crate::volume::names::ChunkFile;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::machine::Level;
 use cairn_core_types::time::{Span, Time};
@@ -65,8 +66,9 @@ impl Quarantine {
         result: &DiskResult,
     ) {
         let Some(mut round) = self.missing.round.take() else { return };
-        let is_moving = names::quarantined_chunk(path)
-            .is_some_and(|(chunk, _)| store.locks.is_locked(chunk) || self.duplicates.is_moving(chunk));
+        let is_moving = names::quarantined_chunk(path).is_some_and(|ChunkFile { chunk, .. }| {
+            store.locks.is_locked(chunk) || self.duplicates.is_moving(chunk)
+        });
         let is_missing =
             *result == Err(DiskError::NotFound) && !is_moving && store.volumes[path.volume].is_ready();
         // A purge may have changed the queue meanwhile.

@@ -20,6 +20,7 @@ use super::out::{Continuation, PurgedFile};
 use super::store::Store;
 use super::volume::names;
 use super::volume::script::Script;
+use crate::volume::names::{ChunkFile, QuarantineTime};
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant_violated;
@@ -33,6 +34,12 @@ const PURGE_BATCH: Limit<usize> = Limit::new("quarantine.purge_batch", 512, 16);
 
 /// The delay before a postponed or failed purge is retried.
 const PURGE_RETRY_INTERVAL: Span = Span::from_ms(1_000);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MovedFiles {
+    All,
+    Sidecar,
+}
 
 /// A quarantined file that awaits purging.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -73,8 +80,10 @@ impl Quarantine {
         if let DiskRequest::Rename { to, .. } = request
             && names::is_purgeable(to)
         {
-            let data = names::quarantined_chunk(to).filter(|(_, meta)| !meta);
-            let bytes = data.and_then(|(chunk, _)| Some(store.replicas.get(&chunk)?.length)).unwrap_or(0);
+            let data = names::quarantined_chunk(to).filter(|file| !file.is_sidecar);
+            let bytes = data
+                .and_then(|ChunkFile { chunk, .. }| Some(store.replicas.get(&chunk)?.length))
+                .unwrap_or(0);
             let due = purge_due(cx);
             self.queue_purge(store, Purge { due, path: to.clone(), bytes });
         }
@@ -96,7 +105,7 @@ impl Quarantine {
     /// Makes the just-dropped files of one chunk due for purging now.
     pub(super) fn purge_now(&mut self, cx: &Context, chunk: ChunkId) {
         let is_of_chunk =
-            |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|(id, _)| id == chunk);
+            |purge: &Purge| names::quarantined_chunk(&purge.path).is_some_and(|file| file.chunk == chunk);
         // Both files are at or near the back of the queue.
         for _ in 0..2 {
             let Some(at) = self.purges.iter().rposition(|purge| is_of_chunk(purge) && purge.due > cx.now)
@@ -126,7 +135,7 @@ impl Quarantine {
             let volume = &store.volumes[path.volume];
             let journal = &store.journals[path.volume];
             let file = names::quarantined_chunk(&path);
-            if file.is_some_and(|(chunk, _)| self.duplicates.is_moving(chunk)) {
+            if file.is_some_and(|ChunkFile { chunk, .. }| self.duplicates.is_moving(chunk)) {
                 // The removal could overtake the rename, and miss the file.
                 self.purges.push_back(retry);
                 continue;
@@ -147,8 +156,8 @@ impl Quarantine {
             let is_sidecar_needed = |chunk: ChunkId| {
                 is_moving(chunk) || !(journal.is_durable() || store.replicas.contains_key(&chunk))
             };
-            let sidecar = file.filter(|(chunk, meta)| *meta && is_sidecar_needed(*chunk));
-            if let Some((chunk, _)) = sidecar {
+            let sidecar = file.filter(|file| file.is_sidecar && is_sidecar_needed(file.chunk));
+            if let Some(ChunkFile { chunk, .. }) = sidecar {
                 reached!("quarantine.sidecar_needed");
                 let is_gone = !is_moving(chunk) && !store.has_duplicate(path.volume, chunk);
                 if journal.is_idle() && !journal.has_pending() && is_gone {
@@ -175,8 +184,10 @@ impl Quarantine {
     ) {
         let PurgedFile { path, bytes } = file;
         // After a clock jump, the purge may be due before the file has been moved.
-        let is_moving =
-            || names::quarantined_chunk(&path).is_some_and(|(chunk, _)| store.locks.is_locked(chunk));
+        let is_moving = || {
+            names::quarantined_chunk(&path)
+                .is_some_and(|ChunkFile { chunk, .. }| store.locks.is_locked(chunk))
+        };
         let still_exists = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
         if still_exists && store.volumes[path.volume].is_ready() {
             reached!("quarantine.not_purged");
@@ -189,23 +200,23 @@ impl Quarantine {
 
 /// Returns the steps that move a chunk's files on `volume` to the quarantine.
 pub(super) fn quarantine_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
-    move_steps(cx, store, chunk, volume, true)
+    move_steps(cx, store, chunk, volume, MovedFiles::All)
 }
 
 /// Returns the steps that move only a chunk's sidecar to the quarantine.
 pub(super) fn sidecar_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16) -> Script {
-    move_steps(cx, store, chunk, volume, false)
+    move_steps(cx, store, chunk, volume, MovedFiles::Sidecar)
 }
 
-fn move_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16, with_data: bool) -> Script {
+fn move_steps(cx: &Context, store: &mut Store, chunk: ChunkId, volume: u16, files: MovedFiles) -> Script {
     let number = store.volumes[volume].next_quarantine_number();
     let cluster = cx.cluster;
     let name = names::file_name(cluster, chunk);
     let sidecar = (names::meta(volume, cluster, chunk), format!("{name}.meta"));
-    let data = with_data.then(|| (names::data(volume, cluster, chunk), name));
+    let data = (files == MovedFiles::All).then(|| (names::data(volume, cluster, chunk), name));
     let mut script = Script::default();
     for (from, file) in [sidecar].into_iter().chain(data) {
-        let to = names::quarantined(volume, &file, number, false);
+        let to = names::quarantined(volume, &file, number, QuarantineTime::UntilPurged);
         script.step_if_present(DiskRequest::Rename { from, to });
         script.step_if_present(DiskRequest::SyncDir(names::dir(volume, chunk)));
     }

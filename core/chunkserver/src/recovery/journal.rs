@@ -11,6 +11,7 @@ use super::verify::is_sealed;
 use super::{RecoveryContext, abandon, start_disk_op};
 use crate::context::Context;
 use crate::journal::{self, AppendPosition, Record, Replay};
+use crate::out::SyncMode;
 use crate::store::Store;
 use crate::volume::identity::Identity;
 use crate::volume::script::Script;
@@ -209,7 +210,7 @@ impl Recovery {
         env.cx.out.note(Level::Alarm, text);
         // `distrust_journaled` cannot mark an unreadable sidecar, so the scrubber must verify its replica.
         for (chunk, _) in self.files.iter().filter(|(_, found)| found.unreadable) {
-            self.replay.damaged.entry(*chunk).or_insert(ChunkVersion(0));
+            self.replay.damaged.entry(*chunk).or_insert(ChunkVersion::NONE);
         }
         let replicas = self.replay.replicas.clone();
         let mut damaged = self.replay.damaged.clone();
@@ -251,7 +252,7 @@ impl Recovery {
         for (chunk, found) in &mut self.files {
             let Some(sidecar) = found.sidecar.as_mut().filter(|sidecar| sidecar.journaled) else { continue };
             sidecar.journaled = false;
-            let new = sidecar.stage(&mut self.script, volume, true);
+            let new = sidecar.stage(&mut self.script, volume, SyncMode::Sync);
             self.script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, *chunk) });
             if sidecar.unsynced != Some(cx.setup.boot) {
                 reached!("recovery.journaled_unverified");

@@ -142,35 +142,39 @@ impl Recoveries {
             acknowledged; remove one of them from the configuration",
                     identity.volume
                 );
-                return env.cx.out.halt(text, true);
+                return env.cx.out.fail(text);
             }
-            let other_server = env.cx.server.0 != 0 && identity.server != env.cx.server;
-            let other_cluster =
-                env.cx.cluster.0 != 0 && identity.cluster.0 != 0 && identity.cluster != env.cx.cluster;
+            let other_server = env.cx.server.non_zero().is_some_and(|own| own != identity.server);
+            let other_cluster = env
+                .cx
+                .cluster
+                .non_zero()
+                .zip(identity.cluster.non_zero())
+                .is_some_and(|(own, found)| own != found);
             if other_server || other_cluster {
                 reached!("recovery.foreign_volume");
                 let text = format!(
                     "volume {volume} belongs to {} of {}, another one here to {} of {}; give each chunkserver its own directories",
                     identity.server, identity.cluster, env.cx.server, env.cx.cluster
                 );
-                return env.cx.out.halt(text, true);
+                return env.cx.out.fail(text);
             }
             env.cx.server = identity.server;
-            if identity.cluster.0 != 0 {
-                env.cx.cluster = identity.cluster;
+            if let Some(cluster) = identity.cluster.non_zero() {
+                env.cx.cluster = cluster;
             }
         }
         if let Some(certified) =
-            env.cx.setup.certified.filter(|id| env.cx.server.0 != 0 && *id != env.cx.server)
+            env.cx.setup.certified.filter(|id| env.cx.server.non_zero().is_some_and(|own| own != *id))
         {
             let text = format!(
                 "the volumes here belong to {}, but this chunkserver's certificate is for {certified}: \
             use the directories of {certified}, or have {} join the cluster again",
                 env.cx.server, env.cx.server
             );
-            return env.cx.out.halt(text, true);
+            return env.cx.out.fail(text);
         }
-        if env.cx.server.0 == 0 {
+        if env.cx.server.non_zero().is_none() {
             let unreadable = env.store.volumes.failures().next().map(|(_, reason)| {
                 format!(
                     "{reason}. The other volumes are blank, so it is unknown which server this is: make the \
@@ -180,7 +184,7 @@ impl Recoveries {
             if env.cx.setup.certified.is_none()
                 && let Some(text) = unreadable
             {
-                return env.cx.out.halt(text, true);
+                return env.cx.out.fail(text);
             }
             let random_id = ServerId(env.cx.rng.u64() | 1);
             env.cx.server = env.cx.setup.certified.unwrap_or(random_id);
@@ -203,7 +207,7 @@ impl Recoveries {
             return;
         }
         if store.volumes.failures().count() == usize::from(cx.setup.volumes) {
-            return cx.out.halt("none of the volumes can be used; see the messages above", true);
+            return cx.out.fail("none of the volumes can be used; see the messages above");
         }
         cx.emit(Event::Recovered);
     }

@@ -13,6 +13,7 @@ use super::verify::is_sealed;
 use super::{RecoveryContext, start_disk_op};
 use crate::context::Context;
 use crate::journal::Replayed;
+use crate::out::SyncMode;
 use crate::replica::sidecar::{Sidecar, whole_crc};
 use crate::volume::names;
 use crate::volume::script::Script;
@@ -90,7 +91,7 @@ impl Recovery {
         {
             // Mark the sidecar as unsynced, in case the journal is lost before the volume is synced.
             let sidecar = Sidecar { unsynced: Some(boot), journaled: true, ..sidecar };
-            let new = sidecar.stage(&mut script, volume, false);
+            let new = sidecar.stage(&mut script, volume, SyncMode::NoSync);
             script.step(DiskRequest::Rename { from: new, to: names::meta(volume, cluster, chunk) });
         }
         script

@@ -25,6 +25,7 @@ use crate::quarantine::{Purge, purge_due};
 use crate::replica::sidecar::Sidecar;
 use crate::store::Store;
 use crate::volume::identity::Identity;
+use crate::volume::names::{ChunkFile, QuarantinedName};
 use crate::volume::script::Script;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskOk, DiskPath, DiskRequest, DiskResult, Entry};
@@ -179,7 +180,7 @@ impl Recovery {
                         "volume {volume} has chunks but no {} file; restore it, or use an empty directory",
                         names::IDENTITY
                     );
-                    env.cx.out.halt(text, true);
+                    env.cx.out.fail(text);
                 }
                 self.phase = Phase::Waiting;
             }
@@ -286,7 +287,7 @@ impl Recovery {
                     "volume {volume}: its file {} {error}; restore it, or use an empty directory",
                     names::IDENTITY
                 );
-                cx.out.halt(text, true);
+                cx.out.fail(text);
             }
         }
         Ok(())
@@ -384,8 +385,12 @@ impl Recovery {
         let due = purge_due(env.cx);
         let cluster = env.store.volumes[volume].identity().cluster;
         for entry in entries {
-            let Some((name, number, keep)) = names::parse_quarantined(&entry.name) else { continue };
-            if let Some((owner, chunk, meta)) = names::parse(name)
+            let Some(QuarantinedName { original: name, number, is_permanent: keep }) =
+                names::parse_quarantined(&entry.name)
+            else {
+                continue;
+            };
+            if let Some(ChunkFile { cluster: owner, chunk, is_sidecar: meta }) = names::parse(name)
                 && owner == cluster
             {
                 if meta {
@@ -412,7 +417,10 @@ impl Recovery {
     fn on_dir_list(&mut self, cx: &mut Context, store: &Store, volume: u16, entries: &[Entry]) {
         let cluster = store.volumes[volume].identity().cluster;
         for entry in entries {
-            let Some((owner, chunk, meta)) = names::parse(&entry.name) else { continue };
+            let Some(ChunkFile { cluster: owner, chunk, is_sidecar: meta }) = names::parse(&entry.name)
+            else {
+                continue;
+            };
             if owner != cluster {
                 reached!("recovery.foreign_file");
                 let text = format!("volume {volume}: {} belongs to {owner}; ignoring it", entry.name);

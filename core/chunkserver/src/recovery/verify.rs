@@ -12,12 +12,13 @@ use super::scan::{ChunkFiles, Recovery};
 use super::{RecoveryContext, abandon};
 use crate::context::Context;
 use crate::journal::Replayed;
-use crate::out::Continuation;
+use crate::out::{Continuation, SyncMode};
 use crate::replica::blocks::first_bad_block;
 use crate::replica::records::Logged;
 use crate::replica::tombstones::Tombstone;
 use crate::replica::{Replica, Stored, Unsealed};
 use crate::store::Store;
+use crate::volume::names::QuarantineTime;
 use crate::volume::{names, read_payload};
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability};
@@ -201,7 +202,12 @@ impl Recovery {
             // not, the chunk would look like a sealed replica without its data.
             self.script.step(DiskRequest::SyncDir(names::dir(volume, chunk)));
             let name = names::file_name(cluster, chunk);
-            let to = names::quarantined(volume, &name, number, self.journal_was_damaged);
+            let retention = if self.journal_was_damaged {
+                QuarantineTime::Unlimited
+            } else {
+                QuarantineTime::UntilPurged
+            };
+            let to = names::quarantined(volume, &name, number, retention);
             self.script
                 .step_if_present(DiskRequest::Rename { from: names::data(volume, cluster, chunk), to });
         }
@@ -283,7 +289,7 @@ impl Recovery {
         for chunk in forgets {
             // The journal forgets a duplicate once its files are moved.
             if !env.store.has_duplicate(volume, chunk) {
-                env.store.forget_journaled_data(env.cx, volume, chunk, true);
+                env.store.forget_journaled_data(env.cx, volume, chunk, SyncMode::Sync);
             }
         }
         env.quarantine.start_duplicates(env.cx, env.store);
@@ -339,7 +345,7 @@ fn recovered_sealed(
     evidence: Evidence,
 ) -> Replica {
     let Evidence { found, damage_record, damage_reason } = evidence;
-    let unknown = SealedChunk { chunk, version: ChunkVersion(0), length: 0, crc: 0 };
+    let unknown = SealedChunk { chunk, version: ChunkVersion::NONE, length: 0, crc: 0 };
     let sealed = found.sidecar.as_ref().map_or(unknown, |s| s.sealed);
     let generation = store.replicas.next_generation();
     let unsynced = found.sidecar.as_ref().and_then(|s| s.unsynced);

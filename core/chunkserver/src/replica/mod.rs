@@ -174,7 +174,7 @@ impl Replica {
     /// Returns whether the sealed version and length are unknown because the sidecar could not be read. The
     /// next startup checks it again.
     pub(super) fn is_unknown(&self) -> bool {
-        self.version == ChunkVersion(0) && self.unsealed.is_none()
+        self.version == ChunkVersion::NONE && self.unsealed.is_none()
     }
 
     /// Returns whether this replica may be intact and newer than a duplicate, because its version is unknown.

@@ -12,6 +12,13 @@ use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
 use cairn_core_types::message::ReplicaState;
 
+/// What the journal records about appended bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum JournalEntry {
+    Data,
+    LengthOnly,
+}
+
 /// Replica state that is durable only in the journal.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Logged {
@@ -29,8 +36,8 @@ impl Unsealed {
 
 impl Replica {
     /// Extends the acknowledged prefix by the written records up to `end`. Returns the journal records for
-    /// that, which include the data if `with_bytes` is set.
-    pub(crate) fn extend_prefix(&mut self, end: u64, with_bytes: bool) -> Vec<Record> {
+    /// that, which include the data if `journaled` is `Data`.
+    pub(crate) fn extend_prefix(&mut self, end: u64, journaled: JournalEntry) -> Vec<Record> {
         let Some(unsealed) = self.unsealed.as_mut() else { return Vec::new() };
         let Some(stream) = unsealed.stream.as_mut() else { return Vec::new() };
         let end = end.min(stream.written_end(self.length));
@@ -41,7 +48,7 @@ impl Replica {
         while let Some(staged) = stream.queue.pop_front_if(|staged| staged.written && staged.end <= end) {
             invariant!(staged.offset == self.length, "{} has a gap at {}", unsealed.grant.chunk, self.length);
             marks.extend(staged.marks);
-            if with_bytes {
+            if journaled == JournalEntry::Data {
                 bytes.extend_from_slice(staged.journal_copy.as_deref().unwrap_or_default());
             }
             unsealed.crcs.truncate(staged.first_block as usize);
@@ -60,7 +67,7 @@ impl Replica {
         if !marks.is_empty() {
             records.push(Record::Marks { chunk, marks });
         }
-        if with_bytes {
+        if journaled == JournalEntry::Data {
             let version = self.version;
             let bytes = Bytes::from(bytes);
             self.retain_journaled_data(offset, bytes.clone());

@@ -82,14 +82,14 @@ impl Replicas {
 
     /// Returns the replicas of a volume whose ids have `dir` as their lowest byte.
     pub(crate) fn in_directory(&self, volume: u16, dir: u8) -> impl Iterator<Item = (ChunkId, &Replica)> {
-        let keys = self.by_directory.range((volume, dir, ChunkId(0))..=(volume, dir, ChunkId(u64::MAX)));
+        let keys = self.by_directory.range((volume, dir, ChunkId::MIN)..=(volume, dir, ChunkId::MAX));
         keys.filter_map(|(.., chunk)| Some((*chunk, self.all.get(chunk)?)))
     }
 
     /// Returns the directories of a volume that have replicas.
     pub(crate) fn directories(&self, volume: u16) -> impl Iterator<Item = u8> {
         let first_from = move |dir| {
-            let (found, dir, _) = self.by_directory.range((volume, dir, ChunkId(0))..).next()?;
+            let (found, dir, _) = self.by_directory.range((volume, dir, ChunkId::MIN)..).next()?;
             (*found == volume).then_some(*dir)
         };
         core::iter::successors(first_from(0), move |dir| first_from(dir.checked_add(1)?))

@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::out::SyncMode;
 use crate::volume::names;
 use crate::volume::script::Script;
 use cairn_core_types::codec;
@@ -83,14 +84,14 @@ impl Sidecar {
         if self.journaled { None } else { self.unsynced }
     }
 
-    /// Adds the steps that write the sidecar to staging, and sync it if `sync` is set. Returns the staging
+    /// Adds the steps that write the sidecar to staging, and sync it if `sync_mode` is `Sync`. Returns the staging
     /// path.
-    pub(crate) fn stage(&self, script: &mut Script, volume: u16, sync: bool) -> DiskPath {
+    pub(crate) fn stage(&self, script: &mut Script, volume: u16, sync_mode: SyncMode) -> DiskPath {
         let path = names::staged_meta(volume, self.cluster, self.sealed.chunk);
         let data = alloc::vec![Bytes::from(self.encode())];
         script.step_if_present(DiskRequest::Remove(path.clone()));
         script.step(DiskRequest::Write { path: path.clone(), offset: 0, data, create: true });
-        if sync {
+        if sync_mode == SyncMode::Sync {
             script.step(DiskRequest::Sync(path.clone()));
         }
         path

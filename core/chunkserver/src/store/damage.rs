@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
 use crate::journal::write_back::WriteBack;
+use crate::out::SyncMode;
 use crate::replica::Replica;
 use cairn_core_types::disk::DiskError;
 use cairn_core_types::error::ChunkError;
@@ -83,7 +84,7 @@ impl Store {
         self.mark_damaged_unlogged(cx, chunk);
         if self.volumes[volume].is_ready() {
             let records = alloc::vec![Record::Damaged { chunk, version }];
-            self.log(cx, volume, records, Waiter::None, true);
+            self.log(cx, volume, records, Waiter::None, SyncMode::Sync);
         }
     }
 

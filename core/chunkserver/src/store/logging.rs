@@ -7,6 +7,7 @@ use super::Store;
 use crate::context::Context;
 use crate::event::Waiter;
 use crate::journal::Record;
+use crate::out::SyncMode;
 use crate::replica::Replica;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::reached;
@@ -19,7 +20,7 @@ impl Store {
         volume: u16,
         records: Vec<Record>,
         waiter: Waiter,
-        sync: bool,
+        sync_mode: SyncMode,
     ) {
         let count = records.len();
         for (i, record) in records.into_iter().enumerate() {
@@ -28,14 +29,14 @@ impl Store {
             if let Record::Forget { chunk } = record {
                 self.duplicate_records.remove(&(volume, chunk));
             }
-            self.journals[volume].push(record, waiter, sync);
+            self.journals[volume].push(record, waiter, sync_mode == SyncMode::Sync);
         }
         self.pump_journal(cx, volume);
     }
 
     /// Logs durably that a volume's journal forgets a chunk, without waiting for it.
     pub(crate) fn forget_in_journal(&mut self, cx: &mut Context, volume: u16, chunk: ChunkId) {
-        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, true);
+        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, SyncMode::Sync);
     }
 
     /// Has a volume's journal forget the data of a sealed replica, whose files are now durable. A damage
@@ -45,7 +46,7 @@ impl Store {
         cx: &mut Context,
         volume: u16,
         chunk: ChunkId,
-        sync: bool,
+        sync_mode: SyncMode,
     ) {
         let replica = self.replicas.get(&chunk).filter(|replica| replica.volume == volume);
         if replica.is_some_and(|replica| !replica.snapshot(chunk).is_empty()) {
@@ -53,7 +54,7 @@ impl Store {
             self.journals[volume].request_rewrite();
             return self.pump_journal(cx, volume);
         }
-        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, sync);
+        self.log(cx, volume, alloc::vec![Record::Forget { chunk }], Waiter::None, sync_mode);
     }
 
     /// Returns whether a volume still has the files of a duplicate replica of the chunk.

@@ -8,6 +8,7 @@ use super::Store;
 use crate::context::Context;
 use crate::journal::Record;
 use crate::replica::Replica;
+use crate::replica::records::JournalEntry;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion};
 use cairn_core_types::invariant;
@@ -21,15 +22,15 @@ impl Store {
         cx: &Context,
         chunk: ChunkId,
         end: u64,
-        with_bytes: bool,
+        journaled: JournalEntry,
     ) -> Vec<Record> {
         let Some(replica) = self.replicas.get_mut(&chunk) else { return Vec::new() };
         let before = replica.length;
-        let records = replica.extend_prefix(end, with_bytes);
+        let records = replica.extend_prefix(end, journaled);
         let volume = replica.volume;
         let added_bytes = replica.length.saturating_sub(before);
         self.volumes.charge_bytes(volume, added_bytes);
-        if with_bytes && !records.is_empty() {
+        if journaled == JournalEntry::Data && !records.is_empty() {
             self.write_back_later(cx, volume, chunk, added_bytes);
         }
         records
@@ -91,7 +92,8 @@ impl Store {
             .and_then(|r| r.stream())
             .is_some_and(|stream| stream.synced_after_stop);
         let with_bytes = !is_synced && self.can_journal_data(cx, chunk);
-        let records = self.extend_prefix(cx, chunk, u64::MAX, with_bytes);
+        let journaled = if with_bytes { JournalEntry::Data } else { JournalEntry::LengthOnly };
+        let records = self.extend_prefix(cx, chunk, u64::MAX, journaled);
         if !records.is_empty() {
             self.exclude_from_report_scan(chunk);
         }

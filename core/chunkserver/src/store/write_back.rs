@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::Store;
 use crate::context::Context;
 use crate::journal::write_back::Covered;
-use crate::out::Continuation;
+use crate::out::{Continuation, SyncMode};
 use crate::replica::Stored;
 use cairn_core_types::disk::{DiskRequest, DiskResult};
 use cairn_core_types::error::ChunkError;
@@ -139,7 +139,7 @@ impl Store {
                     continue;
                 }
                 cx.counters.flushed += 1;
-                self.forget_journaled_data(cx, volume, *chunk, false);
+                self.forget_journaled_data(cx, volume, *chunk, SyncMode::NoSync);
             }
         }
     }

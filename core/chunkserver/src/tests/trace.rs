@@ -47,7 +47,7 @@ fn on_volume(volume: u16, name: &str) -> String {
 
 pub(super) fn short_path(path: &DiskPath) -> String {
     let (directory, file) = path.name.rsplit_once('/').unwrap_or(("", &*path.name));
-    let chunk = file.split_at_checked(42).and_then(|(name, rest)| Some((names::parse(name)?.1.0, rest)));
+    let chunk = file.split_at_checked(42).and_then(|(name, rest)| Some((names::parse(name)?.chunk.0, rest)));
     let name = match chunk {
         Some((chunk, rest)) => {
             let (kind, rest) = rest.strip_prefix(".meta").map_or(("data", rest), |rest| ("meta", rest));

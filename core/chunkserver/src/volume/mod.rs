@@ -270,7 +270,7 @@ impl Volume {
 
     /// Returns whether the volume accepts chunks: it is in service and belongs to a cluster.
     pub(super) fn accepts_chunks(&self) -> bool {
-        self.is_in_service() && self.identity.cluster.0 != 0
+        self.is_in_service() && self.identity.cluster.non_zero().is_some()
     }
 }
 
@@ -385,7 +385,8 @@ impl Volumes {
         let cluster = cx.cluster;
         for index in 0..cx.setup.volumes {
             let volume = &mut self[index];
-            if volume.is_ready() && volume.identity.cluster.0 == 0 && volume.adopting.is_none() {
+            if volume.is_ready() && volume.identity.cluster.non_zero().is_none() && volume.adopting.is_none()
+            {
                 volume.adopting = Some(Identity { cluster, ..volume.identity }.write(index));
                 self.adopt_step(cx, index, None);
             }

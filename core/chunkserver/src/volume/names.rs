@@ -11,6 +11,27 @@ use cairn_core_types::log::number_in;
 /// The temporary name of a new identity file.
 pub(super) const IDENTITY_NEW: &str = "cairn-volume.new";
 
+/// A file name in `quarantine/`.
+pub(crate) struct QuarantinedName<'a> {
+    pub(crate) original: &'a str,
+    pub(crate) number: u64,
+    pub(crate) is_permanent: bool,
+}
+
+/// A file name in `chunks/`.
+#[derive(Clone, Copy)]
+pub(crate) struct ChunkFile {
+    pub(crate) cluster: ClusterId,
+    pub(crate) chunk: ChunkId,
+    pub(crate) is_sidecar: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QuarantineTime {
+    Unlimited,
+    UntilPurged,
+}
+
 /// Returns the directory of a chunk's files. There are 256, each created on first use.
 fn dir_name(chunk: ChunkId) -> String {
     format!("chunks/{:02x}", chunk.0 & 0xff)
@@ -60,15 +81,15 @@ pub(crate) fn staged_meta(volume: u16, cluster: ClusterId, chunk: ChunkId) -> Di
     DiskPath::new(volume, &format!("staging/{}.meta", file_name(cluster, chunk)))
 }
 
-/// Parses a file name in `chunks/` into its cluster, its chunk, and whether it is a sidecar.
-pub(crate) fn parse(name: &str) -> Option<(ClusterId, ChunkId, bool)> {
+/// Parses a file name in `chunks/` .
+pub(crate) fn parse(name: &str) -> Option<ChunkFile> {
     let rest = name.strip_prefix("chunk-")?;
-    let (uuid, meta) = match rest.strip_suffix(".meta") {
+    let (uuid, is_sidecar) = match rest.strip_suffix(".meta") {
         Some(uuid) => (uuid, true),
         None => (rest, false),
     };
     let (cluster, chunk) = ChunkUuid::parse(uuid)?.parts()?;
-    Some((cluster, chunk, meta))
+    Some(ChunkFile { cluster, chunk, is_sidecar })
 }
 
 pub(crate) fn journal(volume: u16, number: u64) -> DiskPath {
@@ -85,31 +106,29 @@ pub(crate) fn parse_journal(name: &str) -> Option<u64> {
     number_in(name, "journal-", ".log")
 }
 
-/// Returns a path in the quarantine. The number ensures that no file there is ever replaced. With `keep`, the
+/// Returns a path in the quarantine. The number ensures that no file there is ever replaced. With `QuarantineTime::Unlimited`, the
 /// file is never purged.
-pub(crate) fn quarantined(volume: u16, file: &str, number: u64, keep: bool) -> DiskPath {
-    let suffix = if keep { ".keep" } else { "" };
+pub(crate) fn quarantined(volume: u16, file: &str, number: u64, retention: QuarantineTime) -> DiskPath {
+    let suffix = if retention == QuarantineTime::Unlimited { ".keep" } else { "" };
     DiskPath::new(volume, &format!("quarantine/{file}.{number}{suffix}"))
 }
 
 /// Returns whether a path is in the quarantine and subject to purging.
 pub(crate) fn is_purgeable(path: &DiskPath) -> bool {
     let name = path.name.strip_prefix("quarantine/");
-    name.and_then(parse_quarantined).is_some_and(|(_, _, keep)| !keep)
+    name.and_then(parse_quarantined).is_some_and(|name| !name.is_permanent)
 }
 
-/// Returns the chunk that a quarantined file belongs to, and whether the file is its sidecar.
-pub(crate) fn quarantined_chunk(path: &DiskPath) -> Option<(ChunkId, bool)> {
-    let (name, ..) = parse_quarantined(path.name.strip_prefix("quarantine/")?)?;
-    parse(name).map(|(_, chunk, meta)| (chunk, meta))
+/// Returns what a quarantined file was before.
+pub(crate) fn quarantined_chunk(path: &DiskPath) -> Option<ChunkFile> {
+    parse(parse_quarantined(path.name.strip_prefix("quarantine/")?)?.original)
 }
 
-/// Parses a quarantined file's name into its original name, its number, and whether it is kept permanently.
-pub(crate) fn parse_quarantined(name: &str) -> Option<(&str, u64, bool)> {
-    let (name, keep) = match name.strip_suffix(".keep") {
+pub(crate) fn parse_quarantined(name: &str) -> Option<QuarantinedName<'_>> {
+    let (name, is_permanent) = match name.strip_suffix(".keep") {
         Some(name) => (name, true),
         None => (name, false),
     };
     let (name, number) = name.rsplit_once('.')?;
-    Some((name, number.parse().ok()?, keep))
+    Some(QuarantinedName { original: name, number: number.parse().ok()?, is_permanent })
 }

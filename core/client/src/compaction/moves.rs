@@ -32,7 +32,9 @@ pub(super) async fn fetch<C: Caller>(caller: &C, mut extents: Vec<ExtentPlan>) -
         extent.file_offset = length;
         length += extent.length;
     }
-    match caller.call(ClientRequest::Fetch(FilePlan { file: FileId(0), length, extents, tail: None })).await?
+    match caller
+        .call(ClientRequest::Fetch(FilePlan { file: FileId::NONE, length, extents, tail: None }))
+        .await?
     {
         ClientResponse::Data(pieces) => Some(concatenate(pieces))
             .filter(|data| data.len() as u64 == length)

@@ -33,6 +33,13 @@ const BURST_WINDOW: Span = Span::from_ms(1_000);
 const BREAK_EVEN_STEPS: u64 = 8;
 const NAMES_PER_STEP: u64 = 100;
 
+/// Whether a delegation saved more requests than it cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Payoff {
+    Profit,
+    Loss,
+}
+
 /// Counts the recent namespace changes that went to the master.
 #[derive(Debug, Default)]
 pub(super) struct Burst {
@@ -58,9 +65,9 @@ impl Burst {
             && (self.requests_on_next_change || self.changes >= MIN_BURST_CHANGES << self.doublings)
     }
 
-    fn adjust_threshold(&mut self, was_profitable: bool) {
+    fn adjust_threshold(&mut self, payoff: Payoff) {
         let max = (MAX_BURST_CHANGES / MIN_BURST_CHANGES).ilog2();
-        self.doublings = if was_profitable { 0 } else { max.min(self.doublings + 1) };
+        self.doublings = if payoff == Payoff::Profit { 0 } else { max.min(self.doublings + 1) };
     }
 
     /// Suspends requests because a change of a file got no response and may still be applied.
@@ -71,9 +78,12 @@ impl Burst {
     /// Adjusts the threshold after the delegations were returned.
     pub(super) fn on_returned(&mut self, holding: &Holding) {
         if let Some(listed_ids) = holding.memory.listed_ids() {
-            self.adjust_threshold(
-                holding.queue.total_steps() >= BREAK_EVEN_STEPS + listed_ids / NAMES_PER_STEP,
-            );
+            let payoff = if holding.queue.total_steps() >= BREAK_EVEN_STEPS + listed_ids / NAMES_PER_STEP {
+                Payoff::Profit
+            } else {
+                Payoff::Loss
+            };
+            self.adjust_threshold(payoff);
         }
     }
 
@@ -89,7 +99,7 @@ impl Burst {
 pub(super) struct DelegationRequest {
     /// The call that is waiting for it.
     call: Call,
-    holder: FileId,
+    holder: Option<FileId>,
     sent_at: Time,
     is_new: bool,
     /// Whether the delegations that the mount holds have served no call since the previous change.
@@ -176,12 +186,17 @@ impl Delegated {
         change: DelegatedChange,
         are_held_trees_unused: bool,
     ) {
-        let holder = self.holding.as_ref().map_or(FileId(0), |holding| holding.holder);
+        let holder = self.holding.as_ref().map(|holding| holding.holder);
         let is_new = matches!(change, DelegatedChange::Borrow { .. });
         let steps =
             Vec::from([Step { number: Step::KNOWS_QUOTAS_AND_ACLS, at: UnixMs(0), change, precise: None }]);
-        let request =
-            MasterRequest::Changes { holder, pack: FileId(0), first: 0, steps, options: self.options };
+        let request = MasterRequest::Changes {
+            holder: holder.unwrap_or(FileId::NONE),
+            pack: FileId::NONE,
+            first: 0,
+            steps,
+            options: self.options,
+        };
         self.is_requesting = true;
         self.changed_during_request = self.changes_in_flight.values().copied().collect();
         let identity = call.identity.clone();
@@ -223,7 +238,7 @@ impl Delegated {
                     self.burst.requests_on_next_change = true;
                     return self.waiting.push_back((pending.call, Wait::Redispatch));
                 }
-                self.burst.adjust_threshold(false);
+                self.burst.adjust_threshold(Payoff::Loss);
                 self.forward(pending.call);
             }
             result => self.out.push_back(Out::Reply(pending.call.id, result)),
@@ -232,14 +247,14 @@ impl Delegated {
 
     fn on_granted(&mut self, now: Time, pending: DelegationRequest, changed: Changed) {
         let Changed { numbers, clock, recall, .. } = changed;
-        let granted = changed.loan.filter(|delegation| delegation.holder != FileId(0));
+        let granted = changed.loan.filter(|delegation| delegation.holder.non_zero().is_some());
         let Some(delegation @ Delegation { holder, .. }) = granted else {
             let error =
                 MasterError::Protocol("the master neither granted nor rejected the delegation".into());
             return self.out.push_back(Out::Reply(pending.call.id, Err(ClientError::Master(error))));
         };
         let status = delegation.status.clone();
-        if pending.holder == FileId(0) {
+        if pending.holder.is_none() {
             if self.holding.is_some() {
                 return self.abandon(
                     &pending.call,

@@ -4,7 +4,7 @@
 //! so reads and deletions overtake a blocked queue. A deletion that overtakes a write departs from the prefix
 //! guarantee, which is why the mount saves the queue on a local disk first.
 
-use super::memory::{self, LocalOutcome};
+use super::memory::{self, Listings, LocalOutcome};
 use super::{Call, Delegated, Holding, Out, Wait};
 use crate::{ClientRequest, FileEdit};
 use cairn_core_types::error::MasterError;
@@ -99,7 +99,9 @@ impl Delegated {
             }
             request if memory::is_change(request) => false,
             request => {
-                if is_holder && let Some(LocalOutcome::Known(result)) = memory.read(request, true) {
+                if is_holder
+                    && let Some(LocalOutcome::Known(result)) = memory.read(request, Listings::MayBeOutdated)
+                {
                     return self.out.push_back(Out::Reply(call.id, result));
                 }
                 // The master may not know the name yet.

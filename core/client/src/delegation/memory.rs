@@ -32,6 +32,12 @@ use cairn_core_types::time::UnixNs;
 const MAX_NODES: Limit<usize> = Limit::new("delegation.nodes", 100_000, 4);
 const MAX_DELEGATIONS: Limit<usize> = Limit::new("delegation.directories", 256, 2);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Listings {
+    MayBeOutdated,
+    MustBeCurrent,
+}
+
 #[derive(Debug)]
 struct Node {
     /// `path` holds only the name.
@@ -274,7 +280,7 @@ impl Memory {
         at: Moment,
     ) -> Option<LocalOutcome> {
         if !is_change(request) {
-            return self.read(request, false);
+            return self.read(request, Listings::MustBeCurrent);
         }
         let Some(next_step) = number.map(|first_id| NextStep { first_id, at }) else {
             return self.is_addressed_by(request).then_some(LocalOutcome::QueueFull);
@@ -314,15 +320,11 @@ impl Memory {
         }
     }
 
-    /// With `allows_outdated_listing`, a listing shows forgotten files with their last known attributes,
+    /// With `Listings::MayBeOutdated`, a listing shows forgotten files with their last known attributes,
     /// because the master's would lack queued names.
-    pub(super) fn read(
-        &self,
-        request: &ClientRequest,
-        allows_outdated_listing: bool,
-    ) -> Option<LocalOutcome> {
-        let is_lenient =
-            allows_outdated_listing && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
+    pub(super) fn read(&self, request: &ClientRequest, listings: Listings) -> Option<LocalOutcome> {
+        let is_lenient = listings == Listings::MayBeOutdated
+            && matches!(request, ClientRequest::Master(MasterRequest::List { .. }));
         let status = |node: &Node, path: String| {
             (node.is_status_current || is_lenient).then(|| node.status.clone().with_path(path))
         };

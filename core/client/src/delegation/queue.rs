@@ -340,7 +340,7 @@ impl Queue {
         }
         let pack = match self.pack {
             PackState::Open(pack, ..) => pack,
-            _ if self.entries().take(steps.len()).all(|entry| entry.bytes.is_empty()) => FileId(0),
+            _ if self.entries().take(steps.len()).all(|entry| entry.bytes.is_empty()) => FileId::NONE,
             _ => {
                 self.violations.push(violation!("steps of {} refer to data in no open pack", self.holder));
                 self.forget_stored_pieces();

@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 
 use super::{Client, ClientEffects};
 use crate::action::{Context, Requester};
-use crate::delegation::{Delegated, DelegationCall, Out, QueueReport};
+use crate::delegation::{Delegated, DelegationCall, Out, QueueCopy, QueueReport};
 use crate::{ClientRequest, ClientResponse};
 use cairn_core_types::config::ms;
 use cairn_core_types::id::CallId;
@@ -38,7 +38,7 @@ impl Client {
     /// Returns a copy of the write-back queue, or its unreported loss, without handling an input.
     #[doc(hidden)]
     pub fn write_back_queue(&mut self) -> Option<QueueReport> {
-        self.delegated.as_mut().map(|delegated| delegated.report(true))
+        self.delegated.as_mut().map(|delegated| delegated.report(QueueCopy::Always))
     }
 
     /// Runs `work` and puts `delegated` back, also after a panic, so that the mount can still save its queue.

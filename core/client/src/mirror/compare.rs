@@ -10,6 +10,7 @@ use super::data::{PIECE_BYTES, Range, differing_ranges, push_range};
 use super::entry::Entry;
 use super::site::Site;
 use super::{Result, Side, Versions};
+use crate::mirror::scope::EntryKind;
 use crate::{Caller, ClientRequest};
 use cairn_core_types::id::{ChunkId, FileId, HandleId};
 use cairn_core_types::message::{FileKind, FileStatus};
@@ -61,7 +62,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     /// Returns the names of a file of the next snapshot that are not excluded.
     pub(super) async fn names_in_scope(self, file: FileId) -> Result<Vec<String>> {
         let mut names = self.mirror.source.hard_links(file).await?;
-        names.retain(|name| !self.scope.excludes(name, false));
+        names.retain(|name| !self.scope.excludes(name, EntryKind::Other));
         Ok(names)
     }
 
@@ -144,7 +145,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
         }
         // No chunk id means the same in both clusters, so this skips only the ranges that are holes in both.
         let mut present = target.extents_of(copy, 0).await?;
-        present.iter_mut().for_each(|extent| extent.chunk = ChunkId(u64::MAX));
+        present.iter_mut().for_each(|extent| extent.chunk = ChunkId::MAX);
         let candidates = differing_ranges(&present, &source.extents_of(file, 0).await?, 0);
         let reader = source.open(file).await?;
         let compared = async {

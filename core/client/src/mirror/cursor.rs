@@ -12,7 +12,9 @@ use super::entry::Entry;
 use super::{CONCURRENCY, Result, Versions};
 use crate::Caller;
 use crate::join::join_all;
+use crate::mirror::scope::EntryKind;
 use cairn_core_types::message::{FileStatus, MasterRequest};
+use cairn_core_types::page::EntryPage;
 use cairn_core_types::path::numbered;
 
 /// The node at one name in the next snapshot, and the one at the target.
@@ -107,7 +109,10 @@ impl<'a, S: Caller, T: Caller> Cursor<'a, S, T> {
             if !is_above_resumed && compare_paths(&path, resumed_after).is_le() {
                 continue;
             }
-            match source.filter(|source| !self.versions.scope.excludes_entry(&path, source.directory)) {
+            match source.filter(|source| {
+                let kind = if source.directory { EntryKind::Directory } else { EntryKind::Other };
+                !self.versions.scope.excludes_entry(&path, kind)
+            }) {
                 Some(source) => {
                     let step = if source.directory { Step::Directory } else { Step::File };
                     return Ok(Some(step(Entry { path, origin, source, existing })));
@@ -134,15 +139,15 @@ impl<'a, S: Caller, T: Caller> Cursor<'a, S, T> {
             let present = if existing.length > 0 {
                 target.list(in_tree.clone(), frame.last_name.clone(), self.page_entries).await?
             } else {
-                (Vec::new(), false)
+                EntryPage::EMPTY
             };
             // Beyond the end of an incomplete listing, a missing name proves nothing.
-            let incomplete = [&wanted, &present].into_iter().filter(|(_, more)| *more);
-            let end = incomplete.filter_map(|(entries, _)| Some(entries.last()?.path.clone())).min();
-            for status in wanted.0 {
+            let incomplete = [&wanted, &present].into_iter().filter(|page| page.more);
+            let end = incomplete.filter_map(|page| Some(page.entries.last()?.path.clone())).min();
+            for status in wanted.entries {
                 page.insert(status.path.clone(), (Some(status), None));
             }
-            for status in present.0 {
+            for status in present.entries {
                 let pair = page.entry(status.path.clone()).or_default();
                 pair.1 = Some(status);
             }

@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::inventory::{Inventory, MirrorSnapshot};
-use super::scope::{Patterns, global_id, relative};
+use super::scope::{EntryKind, Patterns, global_id, relative};
 use super::walk::Walk;
 use super::{CycleOptions, CycleReport, Mirror, MirrorError, Result, Side, Versions};
 use crate::Caller;
@@ -14,6 +14,7 @@ use cairn_core_types::id::ClusterId;
 use cairn_core_types::message::{
     FencingToken, FileStatus, MasterRequest, MirrorProgress, RESYNC_BASE, StandbyAction, StandbyStatus,
 };
+use cairn_core_types::page::EntryPage;
 use cairn_core_types::reached;
 
 /// What a mirror finds before it claims the standby.
@@ -177,7 +178,8 @@ impl<S: Caller, T: Caller> Mirror<'_, S, T> {
         let Some(patterns) = patterns else { return Ok(top.length > 0) };
         let mut after = None;
         loop {
-            let (entries, has_more) = self.source.list(self.source.path.into(), after, 100).await?;
+            let EntryPage { entries, more: has_more } =
+                self.source.list(self.source.path.into(), after, 100).await?;
             let is_included =
                 |entry: &FileStatus| !(patterns.matches)(&format!("/{}", entry.path), entry.directory);
             if entries.iter().any(is_included) {
@@ -252,8 +254,8 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
     /// Publishes the working tree. Returns whether the source has bucket settings.
     async fn commit(self) -> Result<bool> {
         let Mirror { source, target } = self.mirror;
-        let has_s3_settings =
-            source.find(self.in_next("/.s3")).await?.is_some() && !self.scope.excludes("/.s3", true);
+        let has_s3_settings = source.find(self.in_next("/.s3")).await?.is_some()
+            && !self.scope.excludes("/.s3", EntryKind::Directory);
         let mut usage = source.usage(self.in_next("")).await?;
         if self.scope.digest() != 0 {
             // The source has no totals of a part. Its answer has still shown that the snapshot exists.

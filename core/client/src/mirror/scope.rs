@@ -10,6 +10,12 @@ use crate::Caller;
 use cairn_core_types::id::{ClusterId, FileId};
 use cairn_core_types::message::{INITIAL_SNAPSHOT, MAX_STANDBY_SOURCES, StandbyStatus};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EntryKind {
+    Directory,
+    Other,
+}
+
 /// Patterns for the names that a mirror leaves out.
 #[derive(Clone, Copy)]
 pub struct Patterns<'a> {
@@ -42,15 +48,15 @@ pub(super) fn relative<'a>(top: &str, path: &'a str) -> Option<&'a str> {
 
 impl Scope<'_> {
     /// Whether the entry at `path` is left out, given that its directory is not.
-    pub(super) fn excludes_entry(&self, path: &str, is_directory: bool) -> bool {
+    pub(super) fn excludes_entry(&self, path: &str, kind: EntryKind) -> bool {
         self.left_out.contains(path)
-            || self.patterns.is_some_and(|patterns| (patterns.matches)(path, is_directory))
+            || self.patterns.is_some_and(|patterns| (patterns.matches)(path, kind == EntryKind::Directory))
     }
 
-    pub(super) fn excludes(&self, path: &str, is_directory: bool) -> bool {
+    pub(super) fn excludes(&self, path: &str, kind: EntryKind) -> bool {
         let mut ancestors = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]);
-        ancestors.any(|ancestor| self.excludes_entry(ancestor, true))
-            || self.excludes_entry(path, is_directory)
+        ancestors.any(|ancestor| self.excludes_entry(ancestor, EntryKind::Directory))
+            || self.excludes_entry(path, kind)
     }
 
     /// Returns a digest of what is left out, which is 0 if nothing is.
@@ -64,7 +70,7 @@ impl Scope<'_> {
     /// Takes account of a standby at `path` in the source. `above_target` has the directories that contain
     /// the target.
     fn add_standby(&mut self, path: &str, standby: &StandbyStatus, above_target: &[u64]) {
-        if !path.is_empty() && self.excludes(path, true) {
+        if !path.is_empty() && self.excludes(path, EntryKind::Directory) {
             return;
         }
         // Also for one that is left out. Otherwise three sites in a ring would leave each other out by turns.
@@ -138,7 +144,10 @@ mod tests {
         assert_eq!((scope.age_ms, scope.digest()), (20, 0));
         scope.add_standby("/of-west", &standby(".mirror-1", 500, 7), &[7]);
         assert_eq!((scope.age_ms, &scope.sources[..]), (20, &[1, 2, 7][..]));
-        assert!(scope.excludes("/of-west/a/b", false) && !scope.excludes("/of-western", true));
+        assert!(
+            scope.excludes("/of-west/a/b", EntryKind::Other)
+                && !scope.excludes("/of-western", EntryKind::Directory)
+        );
         assert_ne!(scope.digest(), 0);
     }
 }

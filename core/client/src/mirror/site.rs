@@ -14,6 +14,7 @@ use cairn_core_types::levels;
 use cairn_core_types::message::{
     ExtentPlan, FileStatus, Identity, MasterReply, MasterRequest, StandbyAction, StandbyStatus, Usage, Xattr,
 };
+use cairn_core_types::page::EntryPage;
 
 pub(super) struct Site<'a, C> {
     side: Side,
@@ -98,9 +99,9 @@ impl<'a, C: Caller> Site<'a, C> {
         path: String,
         after: Option<String>,
         limit: u32,
-    ) -> Result<(Vec<FileStatus>, bool)> {
+    ) -> Result<EntryPage<FileStatus>> {
         match self.master(MasterRequest::List { path, after, limit }).await? {
-            MasterReply::Entries { entries, more } => Ok((entries, more)),
+            MasterReply::Entries { entries, more } => Ok(EntryPage { entries, more }),
             other => Err(self.unexpected(&other)),
         }
     }

@@ -12,6 +12,12 @@ use cairn_core_types::id::{CallId, ChunkId, ServerId};
 use cairn_core_types::message::GroupPlan;
 use cairn_core_types::payload::Payload;
 
+/// A finished read of a shard.
+pub(super) struct ShardRead {
+    pub(super) flight: Flight,
+    pub(super) has_arrived: bool,
+}
+
 /// A degraded read in progress. Shards are immutable, so received data stays valid when the locations are
 /// refreshed.
 #[derive(Debug)]
@@ -100,13 +106,13 @@ impl DegradedRead {
         !self.flights.is_empty()
     }
 
-    /// Handles the response or failure of a shard read. Returns the read, and whether it delivered the bytes.
+    /// Handles the response or failure of a shard read.
     pub(super) fn finish_read(
         &mut self,
         sources: &mut Sources,
         read: u64,
         payload: Option<Payload>,
-    ) -> Option<(Flight, bool)> {
+    ) -> Option<ShardRead> {
         let index = self.flights.iter().position(|(.., flight)| flight.read == read)?;
         let (shard, length, flight) = self.flights.swap_remove(index);
         sources.finish_read(read, &flight.replica);
@@ -119,7 +125,7 @@ impl DegradedRead {
             }
             None => self.failed.push((shard, flight.replica.server)),
         }
-        Some((flight, has_arrived))
+        Some(ShardRead { flight, has_arrived })
     }
 
     /// Decodes the range once k shards have arrived.

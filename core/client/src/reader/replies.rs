@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::ToString;
 
-use super::degraded_read::DegradedRead;
+use super::degraded_read::{DegradedRead, ShardRead};
 use super::piece::Piece;
 use super::sources::Sources;
 use super::{FlightId, ReadCall, ReadFailure, ReadReply};
@@ -92,7 +92,9 @@ impl ReadCall {
         let FlightId { index, read } = id;
         let is_server_suspect = result.as_ref().err().is_none_or(|failure| failure.is_server_suspect);
         let Piece { extent, degraded: Some(degraded), .. } = &mut self.pieces[index] else { return };
-        let Some((shard_read, has_arrived)) = degraded.finish_read(sources, read, result.ok()) else {
+        let Some(ShardRead { flight: shard_read, has_arrived }) =
+            degraded.finish_read(sources, read, result.ok())
+        else {
             return;
         };
         let Some(stripe) = &extent.group else { return };

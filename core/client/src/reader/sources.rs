@@ -12,6 +12,13 @@ use cairn_core_types::id::{CallId, Peer, ServerId};
 use cairn_core_types::message::{ReadMessage, ReplicaPlace, SealedChunk};
 use cairn_core_types::time::{Span, Time};
 
+/// A replica's sort key. Lower is better.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    is_avoided: bool,
+    reads: u32,
+}
+
 /// Chooses the chunkservers to read from and tracks the reads in flight.
 #[derive(Debug)]
 pub(crate) struct Sources {
@@ -109,12 +116,11 @@ impl Sources {
         cx.rng.pick(&ties).map(|replica| (*replica).clone())
     }
 
-    /// Returns a replica's sort key. Lower is better.
-    pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> (bool, u32) {
-        (
-            self.is_suspect(now, replica.server) || replica.slow,
-            self.load.get(&replica.server).map_or(0, |load| load.reads),
-        )
+    pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> Rank {
+        Rank {
+            is_avoided: self.is_suspect(now, replica.server) || replica.slow,
+            reads: self.load.get(&replica.server).map_or(0, |load| load.reads),
+        }
     }
 
     pub(super) fn is_suspect(&self, now: Time, server: ServerId) -> bool {

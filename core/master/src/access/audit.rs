@@ -24,6 +24,12 @@ const PERIOD: Span = Span::from_ms(60_000);
 /// Maximum line length in characters.
 const MAX_CHARS: usize = 1_000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResponseCopy {
+    First,
+    Repeated,
+}
+
 /// Counts of rejections in the current period.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Audit {
@@ -78,11 +84,11 @@ impl Access {
         &mut self,
         to: &Peer,
         request: RequestId,
-        is_first_copy: bool,
+        copy: ResponseCopy,
         result: &Result<MasterReply, MasterError>,
     ) -> Option<String> {
         let user = self.take_impersonated_user(to, request);
-        if !self.has_members() || !is_first_copy {
+        if !self.has_members() || copy == ResponseCopy::Repeated {
             return None;
         }
         let Err(error @ (MasterError::PermissionDenied { .. } | MasterError::NotAdmitted(_))) = result else {

@@ -2,7 +2,7 @@
 //! without authenticating.
 
 mod admission;
-mod audit;
+pub(super) mod audit;
 pub(super) mod tokens;
 
 use alloc::boxed::Box;
@@ -87,7 +87,7 @@ impl Access {
 
     pub(super) fn on_peer_lost(&mut self, peer: &Peer) {
         self.proofs.remove(peer);
-        let requests_of_peer = (peer.clone(), RequestId(0))..=(peer.clone(), RequestId(u64::MAX));
+        let requests_of_peer = (peer.clone(), RequestId::MIN)..=(peer.clone(), RequestId::MAX);
         self.impersonations.extract_if(requests_of_peer, |_, _| true).for_each(drop);
     }
 

@@ -156,7 +156,7 @@ impl Balancer {
                 break;
             }
             let Some(chunk) = chunks.next() else {
-                *cursor = ChunkId(0);
+                *cursor = ChunkId::MIN;
                 break;
             };
             *cursor = chunk;

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use self::disks::Disk;
 use self::racks::FewRacks;
 use crate::cluster::Cluster;
-use crate::cluster::candidates::{Wanted, tier};
+use crate::cluster::candidates::{RamPolicy, Wanted, tier};
 use crate::cluster::racks::Spread;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
@@ -42,7 +42,7 @@ const SHARD_WORK: u64 = 100;
 pub(crate) struct Balancer {
     racks: FewRacks,
     /// The cursor of the scan for chunks on the wrong medium.
-    cursor: ChunkId,
+    cursor: Option<ChunkId>,
     /// Until when that scan waits for busy servers. Each move extends this, so a hung copy cannot stop the
     /// scan.
     wait_deadline: Time,
@@ -175,12 +175,12 @@ impl Balancer {
         let mut deferred = None;
         let mut last = self.cursor;
         let mut examined = 0;
-        for (chunk, entry) in cx.catalog.chunks_after(Some(self.cursor)).take(budget) {
+        for (chunk, entry) in cx.catalog.chunks_after(self.cursor).take(budget) {
             if has_medium.contains(&(entry.class, true)) && self.move_to_its_medium(env, chunk) == Some(false)
             {
                 deferred.get_or_insert(chunk);
             }
-            last = chunk;
+            last = Some(chunk);
             examined = examined + 1;
             if env.cluster.is_spent(work) {
                 break;
@@ -191,11 +191,11 @@ impl Balancer {
         if let Some(chunk) = deferred
             && cx.now < self.wait_deadline
         {
-            self.cursor = ChunkId(chunk.0 - 1);
+            self.cursor = Some(ChunkId(chunk.0 - 1));
             return;
         }
         let is_end = examined < budget && !env.cluster.is_spent(work);
-        self.cursor = if is_end { ChunkId(0) } else { last };
+        self.cursor = if is_end { None } else { last };
         if is_end {
             self.are_media_settled = !core::mem::take(&mut self.found) && env.repair.moves().count() == 0;
         } else if !self.are_media_settled && deferred.is_none() {
@@ -263,7 +263,7 @@ fn move_to_rack(env: &mut BalanceEnv<'_>, chunk: ChunkId) {
 
 /// Ranks a replica's medium for a storage class: 0 is the preferred medium, and higher is worse.
 fn medium_rank(cluster: &Cluster, replica: &Replica, class: StorageClass) -> u8 {
-    tier(cluster.locations.medium(replica), class, false).unwrap_or(u8::MAX)
+    tier(cluster.locations.medium(replica), class, RamPolicy::ScratchOnly).unwrap_or(u8::MAX)
 }
 
 /// Returns a target on the preferred medium for a replica that is on another medium.

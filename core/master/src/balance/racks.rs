@@ -69,7 +69,7 @@ impl FewRacks {
     pub(super) fn recheck(&mut self, cx: &Context, cluster: &Cluster) -> Vec<ChunkId> {
         let budget = cx.config.step_budget as usize;
         let page: Vec<ChunkId> = self.chunks.from(self.recheck_cursor).take(budget).collect();
-        self.recheck_cursor = page.get(budget - 1).map_or(ChunkId(0), |last| ChunkId(last.0 + 1));
+        self.recheck_cursor = page.get(budget - 1).map_or(ChunkId::MIN, |last| ChunkId(last.0 + 1));
         let (few, repaired): (Vec<ChunkId>, Vec<ChunkId>) =
             page.into_iter().partition(|chunk| cluster.lacks_racks(cx, *chunk) > 0);
         self.len -= repaired.len() as u64;

@@ -13,6 +13,13 @@ use cairn_core_types::id::{ChunkId, ServerId, VolumeId};
 use cairn_core_types::message::{Medium, Member, StorageClass, VolumeCondition, VolumeStatus};
 use cairn_core_types::rng::Rng;
 
+/// Whether RAM volumes may hold data of any class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RamPolicy {
+    Durable,
+    ScratchOnly,
+}
+
 /// The requirements for the servers of new replicas.
 #[derive(Clone, Copy)]
 pub(crate) struct Wanted<'a> {
@@ -44,6 +51,10 @@ impl Wanted<'_> {
 }
 
 impl Cluster {
+    fn ram_policy(&self) -> RamPolicy {
+        if self.locations.is_memory_durable() { RamPolicy::Durable } else { RamPolicy::ScratchOnly }
+    }
+
     pub(crate) fn member(&self, candidate: &Candidate) -> Option<Member> {
         let server = self.servers.by_id(candidate.server)?;
         Some(Member {
@@ -59,10 +70,10 @@ impl Cluster {
     pub(crate) fn next_volume(&self, member: &Member, class: StorageClass) -> Option<VolumeId> {
         let server = self.servers.by_id(member.server)?;
         // A server without disks was chosen while the whole cluster had none.
-        let is_memory_durable = self.locations.is_memory_durable() || !server.has_disk();
+        let ram = if server.has_disk() { self.ram_policy() } else { RamPolicy::Durable };
         let next = server.volumes.iter().position(|v| v.volume == member.volume).map_or(0, |at| at + 1);
         let mut others = server.volumes[next..].iter().chain(&server.volumes[..next]);
-        others.find(|v| tier(v.medium, class, is_memory_durable).is_some()).map(|v| v.volume)
+        others.find(|v| tier(v.medium, class, ram).is_some()).map(|v| v.volume)
     }
 
     /// Chooses servers for new replicas. `accepts` is asked only about servers that have room. On each
@@ -72,11 +83,11 @@ impl Cluster {
         wanted: Wanted<'_>,
         accepts: impl Fn(ServerId, &Server) -> bool,
     ) -> Vec<Candidate> {
+        let ram = self.ram_policy();
         let Cluster { servers, locations, roster, rng, work, .. } = self;
         let Wanted { floor, class, .. } = wanted;
-        let is_memory_durable = locations.is_memory_durable();
         let is_good_enough = |tier: u8| tier == 0 || !wanted.needs_best_medium;
-        let tier = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable);
+        let tier = |volume: &VolumeStatus| tier(volume.medium, class, ram);
         let best_tier = |id: ServerId, server: &Server| {
             let best = writable_with_room(server, floor).filter_map(tier).min()?;
             let is_eligible =
@@ -106,7 +117,7 @@ impl Cluster {
         let is_any_slow = LazyCell::new(|| {
             servers.usable().any(|(id, server)| server.is_slow() && best_tier(id, server).is_some())
         });
-        let mut pools = roster.pools(class, is_memory_durable);
+        let mut pools = roster.pools(class, ram);
         pools.retain(|(tier, _)| is_good_enough(*tier));
         let mut search =
             Search { pools: &pools, floor, candidate: &mut candidate, is_any_slow: &|| *is_any_slow };
@@ -115,7 +126,10 @@ impl Cluster {
 
     /// Returns whether any server can write to the medium that a class prefers.
     pub(crate) fn has_best_medium(&self, class: StorageClass) -> bool {
-        self.roster.pools(class, false).first().is_some_and(|(_, pool)| !pool.servers.is_empty())
+        self.roster
+            .pools(class, RamPolicy::ScratchOnly)
+            .first()
+            .is_some_and(|(_, pool)| !pool.servers.is_empty())
     }
 
     /// Returns the racks, each with its reachable servers that are not draining and have a volume for `class`
@@ -125,14 +139,14 @@ impl Cluster {
         class: StorageClass,
         floor: u64,
     ) -> impl Iterator<Item = (&str, impl Iterator<Item = (ServerId, &Server)>)> {
-        let is_memory_durable = self.locations.is_memory_durable();
+        let ram = self.ram_policy();
         let with_room = move |id: ServerId| {
             let server = self.servers.by_id(id).filter(|server| server.is_usable())?;
-            let suits = |volume: &VolumeStatus| tier(volume.medium, class, is_memory_durable).is_some();
+            let suits = |volume: &VolumeStatus| tier(volume.medium, class, ram).is_some();
             (self.remains_in_cluster(id) && writable_with_room(server, floor).any(suits))
                 .then_some((id, server))
         };
-        let racks = self.roster.pools(class, is_memory_durable).into_iter().flat_map(|(_, pool)| &pool.racks);
+        let racks = self.roster.pools(class, ram).into_iter().flat_map(|(_, pool)| &pool.racks);
         racks.map(move |rack| (rack.name.as_str(), rack.with_room(floor).filter_map(with_room)))
     }
 
@@ -156,10 +170,10 @@ impl Cluster {
     /// Returns the volumes of a server that take durable data whenever they have room.
     pub(crate) fn working_volumes<'a>(&self, server: &'a Server) -> impl Iterator<Item = &'a VolumeStatus> {
         use VolumeCondition::{Full, Good, NoInodes};
-        let is_memory_durable = self.locations.is_memory_durable();
+        let ram = self.ram_policy();
         server.volumes.iter().filter(move |volume| {
             matches!(volume.condition, Some(Good | Full | NoInodes))
-                && tier(volume.medium, StorageClass::Standard, is_memory_durable).is_some()
+                && tier(volume.medium, StorageClass::Standard, ram).is_some()
         })
     }
 
@@ -171,9 +185,9 @@ impl Cluster {
         class: StorageClass,
         bytes: u64,
     ) -> impl Iterator<Item = &'a VolumeStatus> {
-        let is_memory_durable = self.locations.is_memory_durable();
+        let ram = self.ram_policy();
         writable_with_room(server, cx.config.min_free_bytes.saturating_add(bytes))
-            .filter(move |volume| tier(volume.medium, class, is_memory_durable).is_some())
+            .filter(move |volume| tier(volume.medium, class, ram).is_some())
     }
 
     /// Returns whether an open chunk has fewer members than its target, and another server could hold a
@@ -208,11 +222,11 @@ pub(super) fn count_distinct<T: Ord>(items: impl Iterator<Item = T>, max: usize)
 }
 
 /// Ranks a medium for a storage class. 0 is best, and `None` means unsuitable.
-pub(crate) fn tier(medium: Option<Medium>, class: StorageClass, is_memory_durable: bool) -> Option<u8> {
+pub(crate) fn tier(medium: Option<Medium>, class: StorageClass, ram: RamPolicy) -> Option<u8> {
     match (class, medium) {
         (StorageClass::Scratch, Some(Medium::Ram)) => Some(0),
         (StorageClass::Scratch, _) => Some(1),
-        (_, Some(Medium::Ram)) => is_memory_durable.then_some(2),
+        (_, Some(Medium::Ram)) => (ram == RamPolicy::Durable).then_some(2),
         (StorageClass::Hot, Some(Medium::Ssd)) | (StorageClass::Standard | StorageClass::Cold, _) => Some(0),
         (StorageClass::Hot, _) => Some(1),
     }

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use super::Cluster;
 use super::pool::{Pool, Slot};
+use crate::cluster::candidates::RamPolicy;
 use crate::servers::Server;
 use cairn_core_types::config::MAX_REPLICATION;
 use cairn_core_types::id::ServerId;
@@ -19,6 +20,12 @@ use cairn_core_types::message::{Medium, StorageClass, VolumeCondition, VolumeSta
 const RAM: usize = 0;
 const SSDS: usize = 1;
 const DISKS: usize = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tally {
+    Add,
+    Remove,
+}
 
 /// What one live server contributes.
 #[derive(Clone, Debug, PartialEq)]
@@ -126,14 +133,15 @@ impl Roster {
 
     /// Returns the pools for a class, best first, each with the best [`tier`](super::candidates::tier) that a
     /// server can have which is in no earlier pool.
-    pub(super) fn pools(&self, class: StorageClass, is_memory_durable: bool) -> Vec<(u8, &Pool)> {
+    pub(super) fn pools(&self, class: StorageClass, ram: RamPolicy) -> Vec<(u8, &Pool)> {
         let tiers: &[(u8, usize)] = match class {
             StorageClass::Scratch => &[(0, RAM), (1, DISKS)],
             StorageClass::Hot => &[(0, SSDS), (1, DISKS), (2, RAM)],
             StorageClass::Standard | StorageClass::Cold => &[(0, DISKS), (2, RAM)],
         };
-        let suits =
-            |(_, pool): &&(u8, usize)| *pool != RAM || is_memory_durable || class == StorageClass::Scratch;
+        let suits = |(_, pool): &&(u8, usize)| {
+            *pool != RAM || ram == RamPolicy::Durable || class == StorageClass::Scratch
+        };
         tiers.iter().filter(suits).map(|(tier, pool)| (*tier, &self.pools[*pool])).collect()
     }
 
@@ -153,33 +161,33 @@ impl Roster {
         }
         // Add first, so that the counts of unchanged keys do not pass through zero.
         if let Some(entry) = new {
-            self.count(&entry, true);
+            self.count(&entry, Tally::Add);
             if self.last_racks.get(&id) != Some(&entry.rack) {
                 self.rack_changes += u64::from(self.last_racks.insert(id, entry.rack.clone()).is_some());
             }
             self.entries.insert(id, entry);
         }
         if let Some(entry) = old {
-            self.count(&entry, false);
+            self.count(&entry, Tally::Remove);
         }
     }
 
     /// Adds an entry to the totals, or removes it.
-    fn count(&mut self, entry: &Entry, is_added: bool) {
+    fn count(&mut self, entry: &Entry, tally: Tally) {
         let usable = usize::from(entry.is_usable);
         let total = u128::from(entry.total_bytes);
         let free = u128::from(entry.free_bytes);
-        (self.usable, self.total_bytes, self.free_bytes) = if is_added {
+        (self.usable, self.total_bytes, self.free_bytes) = if tally == Tally::Add {
             (self.usable + usable, self.total_bytes + total, self.free_bytes + free)
         } else {
             (self.usable - usable, self.total_bytes - total, self.free_bytes - free)
         };
         if entry.is_host {
-            count_key(&mut self.hosts_by_rack, &entry.rack, is_added);
+            count_key(&mut self.hosts_by_rack, &entry.rack, tally == Tally::Add);
         }
         for (counts, range) in self.utilizations.iter_mut().zip(entry.utilization) {
             for value in range.into_iter().flat_map(|(min, max)| [min, max]) {
-                count_key(counts, &value, is_added);
+                count_key(counts, &value, tally == Tally::Add);
             }
         }
     }

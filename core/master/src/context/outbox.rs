@@ -7,7 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::caller::{Caller, Parked};
+use crate::caller::{Caller, Parked, WaitFor};
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, FileId, Peer, RequestId};
@@ -32,7 +32,7 @@ pub(crate) enum ComponentEvent {
     /// Reject a request, and its retries too.
     Reject(Parked, MasterError),
     /// Execute a request. It does not wait for tails from this chunk on.
-    Resume(Parked, ChunkId),
+    Resume(Parked, WaitFor),
     /// Submit the completion of an upload directly behind the seal of its last chunk.
     CompleteUpload(Parked),
     /// Answer a read that has waited for the lengths of tails. The error says why a length is unknown.

@@ -20,7 +20,7 @@ const POLL_TIMEOUT: Span = Span::from_ms(1_000);
 /// The cursor offset that follows the last page of a truncated list. It requests a new list.
 const NEXT_LIST_OFFSET: u64 = u64::MAX;
 /// The cursor that follows an empty page while the search is running.
-const SEARCHING: PartPlace = PartPlace { file: FileId(0), offset: NEXT_LIST_OFFSET - 1 };
+const SEARCHING: PartPlace = PartPlace { file: FileId::NONE, offset: NEXT_LIST_OFFSET - 1 };
 
 /// A request for the next page of the list.
 #[derive(Clone, Debug, Hash)]

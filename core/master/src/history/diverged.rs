@@ -18,7 +18,7 @@ use super::LogAuthorityVotes;
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::history::HistoryEnv;
+use crate::history::{HistoryEnv, LogVote};
 use crate::raft::RaftNode;
 use crate::servers::Registration;
 use cairn_core_catalog::command::Change;
@@ -59,7 +59,7 @@ impl LogAuthorityVotes {
     ) -> Option<String> {
         if self.comes_from_mistaken_history(cx, raft, registration) {
             self.returned.servers.insert(registration.server);
-            self.record_vote(registration.server, true, "", out);
+            self.record_vote(registration.server, LogVote::Supports, "", out);
             return None;
         }
         surviving_group_objection(cx, registration)
@@ -106,12 +106,7 @@ impl LogAuthorityVotes {
         out: &mut Outbox,
     ) {
         let next = cx.catalog.next_chunk();
-        if self
-            .returned
-            .highest_unskipped
-            .take_if(|chunk| *chunk < next || next == ChunkId(u64::MAX))
-            .is_none()
-        {
+        if self.returned.highest_unskipped.take_if(|chunk| *chunk < next || next == ChunkId::MAX).is_none() {
             return self.propose_skip(cx, raft, cluster, out);
         }
         for server in &self.returned.servers {

@@ -32,6 +32,12 @@ use cairn_core_types::reached;
 /// A clock that is further ahead than this is certainly wrong.
 const MAX_CLOCK_LEAD_MS: u64 = 10 * 60 * 1000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogVote {
+    Supports,
+    Opposes,
+}
+
 /// The chunkservers' votes on whether this log is authoritative.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LogAuthorityVotes {
@@ -137,7 +143,8 @@ impl LogAuthorityVotes {
         } else {
             format!("{server} at {address} has followed it up to record {}", followed.index)
         };
-        self.record_vote(*server, is_in_this_log, &evidence, out);
+        let vote = if is_in_this_log { LogVote::Supports } else { LogVote::Opposes };
+        self.record_vote(*server, vote, &evidence, out);
         if is_in_this_log {
             return None;
         }
@@ -222,7 +229,7 @@ impl LogAuthorityVotes {
                 Level::Alarm,
                 format!("{server} has {evidence}, which this log does not know: it is left alone"),
             );
-            self.record_vote(server, false, &format!("{server} has {evidence}"), out);
+            self.record_vote(server, LogVote::Opposes, &format!("{server} has {evidence}"), out);
         }
     }
 
@@ -230,12 +237,12 @@ impl LogAuthorityVotes {
     /// followed another one.
     pub(super) fn on_full_report(&mut self, server: ServerId, out: &mut Outbox) {
         if !self.votes_by_server.contains_key(&server) {
-            self.record_vote(server, true, "", out);
+            self.record_vote(server, LogVote::Supports, "", out);
         }
     }
 
-    fn record_vote(&mut self, server: ServerId, is_supporting: bool, evidence: &str, out: &mut Outbox) {
-        self.votes_by_server.insert(server, is_supporting);
+    fn record_vote(&mut self, server: ServerId, vote: LogVote, evidence: &str, out: &mut Outbox) {
+        self.votes_by_server.insert(server, vote == LogVote::Supports);
         let has_majority_against = self.has_majority_against();
         if has_majority_against && self.outdated.is_none() {
             let reason = format!(

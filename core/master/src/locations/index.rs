@@ -162,7 +162,7 @@ impl Index {
 
     /// Returns the chunks that need a copy and have a readable source, most endangered first.
     pub(crate) fn endangered(&self) -> impl Iterator<Item = ChunkId> {
-        self.endangered_from(0, ChunkId(0)).map(|(_, chunk)| chunk)
+        self.endangered_from(0, ChunkId::MIN).map(|(_, chunk)| chunk)
     }
 
     /// Like `endangered`, but resumes after the position `after`.
@@ -174,12 +174,14 @@ impl Index {
         let moving = (MOVING_PRIORITY, &self.moving);
         let sets = self.under.range(good..).map(|(good, chunks)| (*good, chunks)).chain([moving]);
         sets.flat_map(move |(priority, chunks)| {
-            chunks.from(if priority == good { first } else { ChunkId(0) }).map(move |chunk| (priority, chunk))
+            chunks
+                .from(if priority == good { first } else { ChunkId::MIN })
+                .map(move |chunk| (priority, chunk))
         })
     }
 
     /// Returns the over-replicated chunks after `after`.
-    pub(crate) fn over_replicated_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
+    pub(crate) fn over_replicated_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
         self.over.after(after)
     }
 
@@ -189,7 +191,7 @@ impl Index {
     }
 
     /// Returns the sealed chunks after `after` that have replicas that are not good, or two on one server.
-    pub(crate) fn needing_cleanup_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
+    pub(crate) fn needing_cleanup_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
         self.needs_cleanup.after(after)
     }
 

@@ -43,6 +43,12 @@ pub(super) use self::set::ChunkSet;
 /// unknown chunks.
 pub(crate) type Expected = Option<(SealedChunk, StorageTarget)>;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReindexCause {
+    Loss,
+    Other,
+}
+
 /// How a sealed chunk is to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StorageTarget {
@@ -217,7 +223,7 @@ impl Locations {
         self.digests.forget(server);
         self.unacknowledged_drops.retain(|(owner, _)| *owner != server);
         if self.rows.new_session(server, has_volume) {
-            self.queue_reindex(server, true);
+            self.queue_reindex(server, ReindexCause::Loss);
         }
     }
 
@@ -235,23 +241,23 @@ impl Locations {
         }
         self.digests.forget(server);
         self.rows.server_died(server);
-        self.queue_reindex(server, true);
+        self.queue_reindex(server, ReindexCause::Loss);
         self.by_server.remove(&server);
     }
 
     /// Queues all chunks of a server for reindexing.
-    fn queue_reindex(&mut self, server: ServerId, is_loss: bool) {
+    fn queue_reindex(&mut self, server: ServerId, cause: ReindexCause) {
         let Some(chunks) = self.by_server.get(&server).filter(|chunks| !chunks.is_empty()) else { return };
         let queue = self.reindex_queue.entry(server).or_default();
         queue.chunks.insert_all(chunks);
-        queue.is_loss |= is_loss;
+        queue.is_loss |= cause == ReindexCause::Loss;
     }
 
     /// Reindexes up to `budget` queued chunks, starting with those that may have lost a replica.
     pub(crate) fn reindex_some(&mut self, budget: usize, expected: impl Fn(ChunkId) -> Expected) {
         let next = self.reindex_queue.iter().max_by_key(|(_, queue)| queue.is_loss);
         let Some((&server, queue)) = next else { return };
-        for chunk in queue.chunks.from(ChunkId(0)).take(budget).collect::<Vec<ChunkId>>() {
+        for chunk in queue.chunks.from(ChunkId::MIN).take(budget).collect::<Vec<ChunkId>>() {
             let Row { health, replicas } = self.rows.get(chunk);
             self.update_server_index(server, chunk, &replicas);
             self.store(chunk, health, replicas, expected(chunk));
@@ -285,7 +291,7 @@ impl Locations {
 
     /// Returns whether a server has yet to acknowledge a drop order.
     pub(crate) fn is_dropping(&self, server: ServerId) -> bool {
-        self.unacknowledged_drops.range((server, ChunkId(0))..=(server, ChunkId(u64::MAX))).next().is_some()
+        self.unacknowledged_drops.range((server, ChunkId::MIN)..=(server, ChunkId::MAX)).next().is_some()
     }
 
     /// Records that a server responded to a drop order.
@@ -386,7 +392,7 @@ impl Locations {
 
     /// Removes and returns a batch of the stripes that are queued for reassessment.
     pub(crate) fn take_touched_stripes(&mut self, max: usize) -> Vec<ChunkId> {
-        let groups: Vec<ChunkId> = self.stripes_to_assess.from(ChunkId(0)).take(max).collect();
+        let groups: Vec<ChunkId> = self.stripes_to_assess.from(ChunkId::MIN).take(max).collect();
         groups.iter().for_each(|group| self.stripes_to_assess.remove(*group));
         groups
     }
@@ -438,7 +444,7 @@ impl Locations {
     pub(crate) fn set_memory_durable(&mut self, is_durable: bool) {
         if core::mem::replace(&mut self.is_memory_durable, is_durable) != is_durable {
             for server in self.by_server.keys().copied().collect::<Vec<ServerId>>() {
-                self.queue_reindex(server, !is_durable);
+                self.queue_reindex(server, if is_durable { ReindexCause::Other } else { ReindexCause::Loss });
             }
         }
     }
@@ -448,7 +454,7 @@ impl Locations {
         let mut changed = false;
         let mut is_loss = false;
         // Unreadable volumes have no id yet.
-        for volume in volumes.iter().filter(|volume| volume.volume != VolumeId(0)) {
+        for volume in volumes.iter().filter(|volume| volume.volume.non_zero().is_some()) {
             let is_on_read_only_volume = volume.condition == Some(VolumeCondition::ReadOnly);
             changed |= if is_on_read_only_volume {
                 self.read_only_volumes.insert(volume.volume)
@@ -470,7 +476,7 @@ impl Locations {
             }
         }
         if changed {
-            self.queue_reindex(server, is_loss);
+            self.queue_reindex(server, if is_loss { ReindexCause::Loss } else { ReindexCause::Other });
         }
     }
 
@@ -493,7 +499,7 @@ impl Locations {
             return;
         }
         self.index.set_draining(server, draining);
-        self.queue_reindex(server, false);
+        self.queue_reindex(server, ReindexCause::Other);
     }
 
     /// Returns whether a server has sent a complete block report in its current session.
@@ -509,7 +515,7 @@ impl Locations {
 
     /// Returns the chunks after `after` that have reported replicas, in order.
     pub(crate) fn chunks_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
-        self.rows.chunks_from(after.map_or(ChunkId(0), |chunk| ChunkId(chunk.0.saturating_add(1))))
+        self.rows.chunks_from(after.map_or(ChunkId::MIN, |chunk| ChunkId(chunk.0.saturating_add(1))))
     }
 
     /// Returns the number of chunks that have reported replicas.
@@ -519,7 +525,7 @@ impl Locations {
 
     /// Returns the chunks after `after` of which a server has replicas.
     pub(crate) fn held_after(&self, server: ServerId, after: ChunkId) -> impl Iterator<Item = ChunkId> {
-        self.by_server.get(&server).into_iter().flat_map(move |chunks| chunks.after(after))
+        self.by_server.get(&server).into_iter().flat_map(move |chunks| chunks.after(Some(after)))
     }
 
     /// Returns the number of chunks of which a server has replicas.

@@ -96,7 +96,7 @@ impl Locations {
         progress.has_full_report |= part.last && !progress.began_before_death;
         let highest = part.replicas.iter().map(|replica| replica.chunk).max().unwrap_or_default();
         let upto = if part.last { END_OF_REPORT } else { highest };
-        let from = progress.reconciled_to.map_or(ChunkId(0), |c| ChunkId(c.0.saturating_add(1)));
+        let from = progress.reconciled_to.map_or(ChunkId::MIN, |c| ChunkId(c.0.saturating_add(1)));
         progress.reconciled_to = Some(upto.max(progress.reconciled_to.unwrap_or_default()));
         self.progress.insert(server, progress);
         let ids = from..=upto;

@@ -244,7 +244,7 @@ fn decode_replicas(row: &[u8]) -> impl Iterator<Item = EncodedReplica> {
 /// Hashes the logical contents, independently of how holders are numbered.
 impl Hash for Rows {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        for chunk in self.chunks_from(ChunkId(0)) {
+        for chunk in self.chunks_from(ChunkId::MIN) {
             (chunk, self.get(chunk)).hash(state);
         }
     }

@@ -47,8 +47,8 @@ impl ChunkSet {
     }
 
     /// Returns the chunks after `chunk`.
-    pub(super) fn after(&self, chunk: ChunkId) -> impl Iterator<Item = ChunkId> {
-        self.from(ChunkId(chunk.0.saturating_add(1))).filter(move |found| *found > chunk)
+    pub(super) fn after(&self, chunk: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
+        self.from(chunk.unwrap_or(ChunkId::MIN)).filter(move |found| Some(*found) != chunk)
     }
 }
 

@@ -50,7 +50,7 @@ fn counts_follow_reports_and_deaths() {
     report(&mut locations, 2, 1, &[good]);
     assert_eq!(locations.class_counts(1, 0), (0, 0, 0, 0));
     report(&mut locations, 3, 1, &[good]);
-    assert!(locations.index().over_replicated_after(ChunkId(0)).eq([SEALED.chunk]));
+    assert!(locations.index().over_replicated_after(None).eq([SEALED.chunk]));
     locations.server_died(ServerId(2));
     locations.server_died(ServerId(3));
     assert_eq!(locations.class_counts(1, 0), (2, 0, 1, 0), "each dead server may have lost a replica");
@@ -81,7 +81,7 @@ fn only_the_logged_version_length_and_checksum_are_good() {
         report(&mut locations, 1, 1, &[found]);
         assert_eq!(locations.class_counts(1, 0), counts, "{found:?}");
         assert!(
-            locations.index().needing_cleanup_after(ChunkId(0)).count()
+            locations.index().needing_cleanup_after(None).count()
                 == usize::from(locations.good(SEALED.chunk, expected(SEALED.chunk)) == 0)
         );
     }
@@ -144,5 +144,5 @@ fn two_replicas_on_one_server_count_once() {
     let b = replica(5, 2, 2, ReplicaState::Sealed);
     report(&mut locations, 1, 1, &[a, b]);
     assert_eq!(locations.good(SEALED.chunk, expected(SEALED.chunk)), 1);
-    assert!(locations.index().needing_cleanup_after(ChunkId(0)).eq([SEALED.chunk]));
+    assert!(locations.index().needing_cleanup_after(None).eq([SEALED.chunk]));
 }

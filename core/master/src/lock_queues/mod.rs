@@ -30,6 +30,13 @@ const MAX_WAITERS_PER_FILE: usize = 512;
 /// Held responses count against the calls in flight on a connection, which its unlocks need too.
 const MAX_POLLS_PER_HOLDER: usize = 512;
 
+/// Whether a waiter may take its lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    HasCome,
+    NotYet,
+}
+
 /// The fields of `AcquireLock` and `AwaitLock`.
 pub(crate) struct LockRequest {
     pub(crate) holder: FileId,
@@ -96,18 +103,21 @@ impl LockQueues {
         if let Err(error) = cx.catalog.check_lock_access(&caller.identity, holder, file) {
             return out.respond(&caller, Err(error));
         }
-        self.end_poll(cx, file, request.id(), false, out);
+        self.end_poll(cx, file, request.id(), Turn::NotYet, out);
         if request.lock.kind == LockKind::Free {
             reached!("locks.waiter_left");
             self.remove(file, request.id());
             self.advance(cx, file, out);
-            return out.respond(&caller, Ok(poll_reply(request.lock.clone(), true)));
+            return out.respond(&caller, Ok(poll_reply(request.lock.clone(), Turn::HasCome)));
         }
         let has_turn = self.take_turn(cx, request);
         let has_place = self.by_file.get(&file).is_some_and(|queue| queue.contains(request.id()));
         let has_room = self.polls.get(&holder).is_none_or(|polls| polls.len() < MAX_POLLS_PER_HOLDER);
         if has_turn || !has_place || !has_room {
-            return out.respond(&caller, Ok(poll_reply(request.lock.clone(), has_turn)));
+            return out.respond(
+                &caller,
+                Ok(poll_reply(request.lock.clone(), if has_turn { Turn::HasCome } else { Turn::NotYet })),
+            );
         }
         self.polls.entry(holder).or_default().insert((file, waiter), (caller, request.lock.clone()));
         self.timers.set((file, request.id()), cx.now + POLL_TIME);
@@ -117,7 +127,7 @@ impl LockQueues {
     pub(crate) fn on_lock_set(&mut self, cx: &Context, file: FileId, set: (FileId, &Lock), out: &mut Outbox) {
         let Some(queue) = self.by_file.get(&file) else { return };
         for id in queue.satisfied_by(set) {
-            self.end_poll(cx, file, id, true, out);
+            self.end_poll(cx, file, id, Turn::HasCome, out);
             self.remove(file, id);
         }
         self.advance(cx, file, out);
@@ -127,7 +137,7 @@ impl LockQueues {
         let due: Vec<_> =
             self.timers.due(|at| at <= cx.now).take(cx.config.step_budget.max(1) as usize).collect();
         for (file, id) in due {
-            if !self.end_poll(cx, file, id, false, out) {
+            if !self.end_poll(cx, file, id, Turn::NotYet, out) {
                 self.remove(file, id);
             }
         }
@@ -161,21 +171,14 @@ impl LockQueues {
     fn advance(&mut self, cx: &Context, file: FileId, out: &mut Outbox) {
         let Some(queue) = self.by_file.get_mut(&file) else { return };
         for id in queue.advance(cx.now, cx.catalog.locks_of(file)) {
-            if self.end_poll(cx, file, id, true, out) {
+            if self.end_poll(cx, file, id, Turn::HasCome, out) {
                 reached!("locks.handed_over");
             }
         }
     }
 
     /// Responds to a waiter's poll, and returns whether there was one.
-    fn end_poll(
-        &mut self,
-        cx: &Context,
-        file: FileId,
-        id: WaiterId,
-        has_turn: bool,
-        out: &mut Outbox,
-    ) -> bool {
+    fn end_poll(&mut self, cx: &Context, file: FileId, id: WaiterId, turn: Turn, out: &mut Outbox) -> bool {
         let (holder, waiter) = id;
         let Some(polls) = self.polls.get_mut(&holder) else { return false };
         let Some((caller, lock)) = polls.remove(&(file, waiter)) else { return false };
@@ -183,7 +186,7 @@ impl LockQueues {
             self.polls.remove(&holder);
         }
         self.timers.set((file, id), cx.now + RETENTION);
-        out.respond(&caller, Ok(poll_reply(lock, has_turn)));
+        out.respond(&caller, Ok(poll_reply(lock, turn)));
         true
     }
 
@@ -198,6 +201,6 @@ impl LockQueues {
     }
 }
 
-fn poll_reply(lock: Lock, has_turn: bool) -> MasterReply {
-    MasterReply::Lock(if has_turn { Lock { kind: LockKind::Free, ..lock } } else { lock })
+fn poll_reply(lock: Lock, turn: Turn) -> MasterReply {
+    MasterReply::Lock(if turn == Turn::HasCome { Lock { kind: LockKind::Free, ..lock } } else { lock })
 }

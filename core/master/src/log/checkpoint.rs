@@ -95,10 +95,13 @@ fn check_header(found: &[u8; HEADER_BYTES], cluster: ClusterId, index: u64) -> R
         return Ok(version);
     }
     let (body, crc) = found.split_at(HEADER_BYTES - 4);
-    Err(match crc == crc32fast::hash(body).to_le_bytes() && found.starts_with(MAGIC) {
-        true if !(1..=VERSION).contains(&version) => format!("it has format version {version}"),
-        true => "it belongs to another cluster, or was renamed".into(),
-        false => "its header is damaged".into(),
+    let is_intact = crc == crc32fast::hash(body).to_le_bytes() && found.starts_with(MAGIC);
+    Err(if !is_intact {
+        "its header is damaged".into()
+    } else if (1..=VERSION).contains(&version) {
+        "it belongs to another cluster, or was renamed".into()
+    } else {
+        format!("it has format version {version}")
     })
 }
 

@@ -14,7 +14,7 @@ use core::hash::{Hash, Hasher};
 
 use bytes::Bytes;
 
-use super::recovery::{Found, Recovery, Step};
+use super::recovery::{Found, IfBlank, Recovery, Step};
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::id::{ClusterId, OpId};
@@ -200,10 +200,15 @@ pub(crate) struct Oplog {
 impl Oplog {
     /// Creates a log that starts by recovering from disk. An empty directory is formatted for `cluster`, with
     /// `first` as the first record.
-    pub(crate) fn new(cluster: ClusterId, first: (u8, Vec<u8>), segment_bytes: u64, joins: bool) -> Self {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        first: (u8, Vec<u8>),
+        segment_bytes: u64,
+        if_blank: IfBlank,
+    ) -> Self {
         Oplog {
             segment_bytes,
-            state: State::Recovering(Box::new(Recovery::new(cluster, first, joins))),
+            state: State::Recovering(Box::new(Recovery::new(cluster, first, if_blank))),
             cluster,
             next_index: 1,
             next_op: 1,
@@ -231,9 +236,9 @@ impl Oplog {
     pub(crate) fn reopen(&mut self, replaces: bool) {
         let Oplog { next_op, stats, .. } = *self;
         // The directory is not empty, so no first record is needed.
-        let recovery = Recovery::new(self.cluster, (0, Vec::new()), true);
+        let recovery = Recovery::new(self.cluster, (0, Vec::new()), IfBlank::Join);
         let recovery = if replaces { recovery.replacing() } else { recovery };
-        let new = Oplog::new(self.cluster, (0, Vec::new()), self.segment_bytes, true);
+        let new = Oplog::new(self.cluster, (0, Vec::new()), self.segment_bytes, IfBlank::Join);
         *self = Oplog { next_op, stats, state: State::Recovering(Box::new(recovery)), ..new };
     }
 

@@ -72,17 +72,17 @@ impl Salvage {
     }
 
     fn next_step(&mut self) -> Option<DiskRequest> {
-        let write = |offset, bytes, create| DiskRequest::Write {
-            path: path(NEW_FILE_NAME),
-            offset,
-            data: Vec::from([bytes]),
-            create,
+        let create = self.header.is_some();
+        let (offset, bytes) = match self.header.take() {
+            Some(header) => (0, header),
+            None => {
+                let offset = self.writer.offset();
+                let Some(piece) = self.writer.next_piece(PIECE.get()) else {
+                    return self.last_steps.pop_front();
+                };
+                (offset, piece.into())
+            }
         };
-        if let Some(header) = self.header.take() {
-            return Some(write(0, header, true));
-        }
-        let offset = self.writer.offset();
-        let piece = self.writer.next_piece(PIECE.get());
-        piece.map(|piece| write(offset, piece.into(), false)).or_else(|| self.last_steps.pop_front())
+        Some(DiskRequest::Write { path: path(NEW_FILE_NAME), offset, data: Vec::from([bytes]), create })
     }
 }

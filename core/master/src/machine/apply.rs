@@ -12,6 +12,7 @@ use crate::history::hold::announce_hold;
 use crate::log::oplog::Outcome;
 use crate::raft::RaftNode;
 use crate::raft::proposal::Proposal;
+use crate::raft::recovery::RecoverFrom;
 use crate::requests::deletes;
 use crate::stripes::env::ReplicaView;
 use crate::{Master, MasterEffects, read_record};
@@ -39,7 +40,7 @@ impl Master {
             effects.note(Level::Alarm, format!("{NO_SPACE}: {consequence}"));
         }
         if let Some(reason) = outcome.failed {
-            return self.halt(reason, true, effects);
+            return self.fail(reason, effects);
         }
         if let Some(segment) = outcome.lost_segment {
             return self.salvage_and_halt(format!("{segment} was removed while the master ran"), effects);
@@ -52,7 +53,9 @@ impl Master {
                     Level::Warn,
                     format!("{action}. It replaces a log that could not be opened ({reason})"),
                 );
-                return self.drive_raft(effects, |raft, _, out| raft.restart_recovery(true, out));
+                return self.drive_raft(effects, |raft, _, out| {
+                    raft.restart_recovery(RecoverFrom::ReceivedCheckpoint, out)
+                });
             }
             return self.drive_raft(effects, |raft, _, out| raft.on_log_unreadable(reason, out));
         }
@@ -84,7 +87,7 @@ impl Master {
                 self.recover_record(index, op, &payload)
             };
             if let Err(reason) = recovered {
-                return self.halt(reason, true, effects);
+                return self.fail(reason, effects);
             }
         }
         if outcome.opened {
@@ -94,7 +97,7 @@ impl Master {
             self.advance_raft(effects);
         }
         if outcome.closed {
-            self.halt("stopped; the operation log is complete on disk".to_string(), false, effects);
+            self.shut_down("stopped; the operation log is complete on disk".to_string(), effects);
         }
     }
 

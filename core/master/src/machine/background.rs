@@ -174,7 +174,7 @@ impl<'a> Background<'a> {
     }
 
     pub fn over_replicated(self) -> impl Iterator<Item = ChunkId> + 'a {
-        self.0.cluster.locations.index().over_replicated_after(ChunkId(0))
+        self.0.cluster.locations.index().over_replicated_after(None)
     }
 
     pub fn over_replicated_count(self) -> u64 {

@@ -4,6 +4,7 @@
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 
+use crate::access::audit::ResponseCopy;
 use crate::caller::{Caller, Parked, RequestKey};
 use crate::context::outbox::{ComponentEvent, Outbox};
 use crate::delegations::{DelegationEnv, Delegations};
@@ -83,7 +84,8 @@ impl Master {
     ) {
         let peers = self.clients.take_waiters(key);
         for (n, peer) in peers.iter().enumerate() {
-            audit(self.cx.access.audit_response(peer, key.request, n == 0, &result), effects);
+            let copy = if n == 0 { ResponseCopy::First } else { ResponseCopy::Repeated };
+            audit(self.cx.access.audit_response(peer, key.request, copy, &result), effects);
         }
         for peer in peers {
             let result = self.complete_reply(result.clone());
@@ -108,7 +110,7 @@ impl Master {
         result: Result<MasterReply, MasterError>,
         effects: &mut MasterEffects,
     ) {
-        audit(self.cx.access.audit_response(&to, request, true, &result), effects);
+        audit(self.cx.access.audit_response(&to, request, ResponseCopy::First, &result), effects);
         self.send_reply(to, request, result, effects);
     }
 
@@ -274,8 +276,8 @@ impl Master {
             ComponentEvent::Submit(caller, change) => self.submit_change(caller, change, effects),
             ComponentEvent::Reply(to, request, result) => self.reply(to, request, result, effects),
             ComponentEvent::Reject(parked, error) => self.reject(parked.caller, error, effects),
-            ComponentEvent::Resume(Parked { caller, body }, first_ignored_tail) => {
-                self.execute_request(caller, body, first_ignored_tail, effects)
+            ComponentEvent::Resume(Parked { caller, body }, wait_for) => {
+                self.execute_request(caller, body, wait_for, effects)
             }
             ComponentEvent::CompleteUpload(Parked { caller, body }) => {
                 let Routed::Change(request) = Routed::from(body) else {

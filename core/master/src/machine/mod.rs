@@ -303,7 +303,7 @@ impl Master {
 
     fn on_shutdown(&mut self, effects: &mut MasterEffects) {
         if self.cx.log.is_recovering() || self.raft.membership.awaited_checkpoint_reason().is_some() {
-            return self.halt("stopped while starting".to_string(), false, effects);
+            return self.shut_down("stopped while starting".to_string(), effects);
         }
         if !self.with_raft(RaftNode::hand_over) {
             self.close_log();
@@ -316,9 +316,15 @@ impl Master {
         self.cx.log.close();
     }
 
-    fn halt(&mut self, reason: String, failed: bool, effects: &mut MasterEffects) {
+    /// Halts because of an error.
+    fn fail(&mut self, reason: String, effects: &mut MasterEffects) {
         self.cx.phase = Phase::Halted;
-        effects.push(Effect::Halt { reason, failed });
+        effects.push(Effect::Halt { reason, failed: true });
+    }
+
+    fn shut_down(&mut self, reason: String, effects: &mut MasterEffects) {
+        self.cx.phase = Phase::Halted;
+        effects.push(Effect::Halt { reason, failed: false });
     }
 
     /// Stops serving, and halts once the catalog, which the directory no longer holds, is saved.
@@ -327,7 +333,7 @@ impl Master {
             || self.raft.transfer.is_replacing_directory()
             || self.raft.membership.awaited_checkpoint_reason().is_some()
         {
-            return self.halt(reason, true, effects);
+            return self.fail(reason, effects);
         }
         self.cx.phase = Phase::Halted;
         let salvage = self.salvage.insert(Salvage::new(&self.cx.catalog, reason));

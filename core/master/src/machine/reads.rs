@@ -16,12 +16,12 @@ use crate::{Master, MasterEffects};
 use cairn_core_catalog::ROOT_USER;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::FileId;
 use cairn_core_types::message::routed::{ReadRequest, Routed};
 use cairn_core_types::message::{
     ClassSetting, ClassStatus, FilePlan, FileStatus, Identity, Lock, LockKind, MasterReply, MasterRequest,
     SmallFiles, StorageClass, UNBOUNDED_STALENESS,
 };
+use cairn_core_types::page::EntryPage;
 
 /// States whether the caller may write, because in a secure cluster only the master knows the caller's
 /// groups.
@@ -36,7 +36,8 @@ impl Master {
         match body {
             ReadRequest::List { path, after, limit } => {
                 let limit = limit.clamp(1, MAX_PAGE.get());
-                let (entries, more) = self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
+                let EntryPage { entries, more } =
+                    self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
             }
             ReadRequest::OpenDirectory { path, directory, limit } => {
@@ -48,7 +49,7 @@ impl Master {
             }
             ReadRequest::Stat { path } => Ok(status_reply(identity, self.cx.catalog.stat(identity, &path)?)),
             ReadRequest::ListTrash { after, limit } => {
-                let (entries, more) = self.cx.catalog.list_trash(
+                let EntryPage { entries, more } = self.cx.catalog.list_trash(
                     identity,
                     after,
                     limit.clamp(1, MAX_PAGE.get()),
@@ -295,7 +296,7 @@ impl Master {
     /// Responds to a read, after querying the primaries of all open tails whose lengths the response
     /// contains.
     pub(super) fn serve_read(&mut self, caller: Caller, body: ReadRequest, effects: &mut MasterEffects) {
-        let has_open_tails = self.cx.catalog.tails_after(FileId(0)).next().is_some();
+        let has_open_tails = self.cx.catalog.open_tails().next().is_some();
         if !has_open_tails {
             let result = self.read_catalog(&caller.identity, body);
             return self.respond(&caller, result, effects);

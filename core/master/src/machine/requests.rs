@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 
 use super::events::audit;
 use crate::access::JoinArgs;
-use crate::caller::{Caller, Parked};
+use crate::caller::{Caller, Parked, WaitFor};
 use crate::delegations::ChangesArgs;
 use crate::duties::LifecycleReport;
 use crate::gc::GcEnv;
@@ -25,7 +25,7 @@ use crate::{Master, MasterEffects, grants, space};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ChunkId, ClientId, TrashId};
+use cairn_core_types::id::{Address, ClientId, TrashId};
 use cairn_core_types::message::routed::{ChangeRequest, ComponentRequest, Routed, VerbatimRequest};
 use cairn_core_types::message::{
     CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
@@ -126,7 +126,7 @@ impl Master {
             options.chunk_bytes = space::compactor_chunk_bytes(&self.cx);
         }
         self.clients.remember_time(caller.key, timing.client_time);
-        self.execute_request(caller, body, ChunkId(u64::MAX), effects);
+        self.execute_request(caller, body, WaitFor::AllTails, effects);
     }
 
     /// Returns the next task for the compactor that runs beside `master`.
@@ -144,20 +144,19 @@ impl Master {
         self.with_storage(|space, storage| space.next_compaction(storage, report, has_mixed_chunks))
     }
 
-    /// Executes a request, unless it must wait for a recall or a seal. It does not wait for tails that were
-    /// opened after it arrived.
+    /// Executes a request, unless it must wait for a recall or a seal.
     pub(super) fn execute_request(
         &mut self,
         caller: Caller,
         body: MasterRequest,
-        first_ignored_tail: ChunkId,
+        wait_for: WaitFor,
         effects: &mut MasterEffects,
     ) {
         let holders = self.cx.catalog.conflicting_holders_for_read(caller.key.client, &body);
         if let Err(error) = self.recall(holders, &caller.identity.user, effects) {
             return self.respond(&caller, Err(error), effects);
         }
-        let tails = sources::open_source_tails(&self.cx, &caller.identity, &body, first_ignored_tail);
+        let tails = sources::open_source_tails(&self.cx, &caller.identity, &body, wait_for);
         let awaited_tail = match &body {
             MasterRequest::Edit { edits, .. } if !tails.is_empty() => {
                 match self.with_seals(effects, |seals, env| seals.seal_tails_for_edits(env, &tails, edits)) {

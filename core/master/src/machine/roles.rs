@@ -53,7 +53,8 @@ impl Master {
             Action::Disconnect(peer) => self.close_connection(peer, effects),
             Action::Respond(key, result) => self.respond_to_waiters(key, result, effects),
             Action::Log(entry) => self.cx.log.append(entry),
-            Action::Halt(reason, failed) => self.halt(reason, failed, effects),
+            Action::Fail(reason) => self.fail(reason, effects),
+            Action::ShutDown(reason) => self.shut_down(reason, effects),
             Action::StartSingleMaster => self.start_single_master(effects),
             Action::AwaitCopy(reason) => {
                 let master_id = self.cluster.rng.u64().max(1);
@@ -82,7 +83,7 @@ impl Master {
 
     fn start_single_master(&mut self, effects: &mut MasterEffects) {
         if let Err(reason) = self.apply_restored() {
-            return self.halt(reason, true, effects);
+            return self.fail(reason, effects);
         }
         self.raft.start_single_master(self.cx.log.last());
         self.become_serving_leader();
@@ -154,7 +155,7 @@ impl Master {
                 Ok(proposal) => self.apply(proposal, effects),
                 Err(entry) => {
                     if let Err(reason) = self.apply_foreign_entry(&entry) {
-                        self.halt(reason, true, effects);
+                        self.fail(reason, effects);
                         return true;
                     }
                 }

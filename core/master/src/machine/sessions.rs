@@ -422,7 +422,7 @@ impl Master {
         let expected = self.cx.expected(replica.chunk);
         if replica.state == ReplicaState::Gone {
             // A server has at most one replica of a chunk, and may not know on which volume it was.
-            self.cluster.locations.dropped(server, replica.chunk, ChunkVersion(u32::MAX), expected);
+            self.cluster.locations.dropped(server, replica.chunk, ChunkVersion::MAX, expected);
             return;
         }
         if replica.state == ReplicaState::Damaged {

@@ -36,7 +36,7 @@ impl RaftNode {
                 "the other masters serve the cluster, as reported by {address}: nothing was changed. Start \
             this master without --accept-backup, or on an empty directory, and it will catch up"
             );
-            return out.halt(text, true);
+            return out.fail(text);
         }
         // Masters of an earlier release do not report whether they serve. Assume that they do if a majority
         // is running.
@@ -50,7 +50,7 @@ impl RaftNode {
         if (old.count() + 1) * 2 > voters.len() && voters.len() > 1 {
             let text = "a majority of the masters is running and will recover automatically: nothing was changed. \
             Start this master without --accept-backup";
-            return out.halt(text, true);
+            return out.fail(text);
         }
         if view.now < until {
             return;
@@ -62,7 +62,7 @@ impl RaftNode {
             let text = "a majority of the masters is running and about to elect a leader: nothing was changed. \
             Start the chunkservers, and this master without --accept-backup; to abandon the other \
             masters, stop them first";
-            return out.halt(text, true);
+            return out.fail(text);
         }
         self.membership.accept_deadline = None;
         out.push(Action::StartSingleMaster);

@@ -26,7 +26,8 @@ pub(crate) enum Action {
     /// Append a record to the operation log.
     Log(Entry),
     /// Stop the master with this reason. The flag marks a failure.
-    Halt(String, bool),
+    Fail(String),
+    ShutDown(String),
     /// Start leading as a single master, without Raft.
     StartSingleMaster,
     /// Take a new id and wait for a checkpoint from the leader, for this reason.
@@ -64,7 +65,12 @@ impl Actions {
         self.push(Action::Note(level, text.into()));
     }
 
-    pub(super) fn halt(&mut self, reason: impl Into<String>, failed: bool) {
-        self.push(Action::Halt(reason.into(), failed));
+    /// Halts because of an error.
+    pub(super) fn fail(&mut self, reason: impl Into<String>) {
+        self.push(Action::Fail(reason.into()));
+    }
+
+    pub(super) fn shut_down(&mut self, reason: impl Into<String>) {
+        self.push(Action::ShutDown(reason.into()));
     }
 }

@@ -4,7 +4,7 @@
 use alloc::string::ToString;
 
 use super::actions::{Action, Actions};
-use super::members::Contact;
+use super::members::{Contact, Invitee};
 use super::messages::{Envelope, PeerMessage, Sender};
 use super::transfer::{CheckpointId, PieceId};
 use super::{RaftNode, View};
@@ -38,7 +38,7 @@ impl RaftNode {
     pub(super) fn wrap_in_envelope(&self, view: View<'_>, master: u64, peer_message: PeerMessage) -> Message {
         let has_log = self.membership.awaits.is_none() && !view.log.is_recovering();
         let envelope = Envelope {
-            cluster: if has_log { view.catalog.cluster() } else { ClusterId(0) },
+            cluster: if has_log { view.catalog.cluster() } else { ClusterId::NONE },
             from: self.membership.me,
             address: self.membership.address.clone(),
             level: levels::LATEST,
@@ -157,8 +157,8 @@ impl RaftNode {
                 return;
             }
             PeerMessage::CanJoin | PeerMessage::HasOwnLog if to != me => return,
-            PeerMessage::CanJoin => return self.on_invited(view, sender, true, out),
-            PeerMessage::HasOwnLog => return self.on_invited(view, sender, false, out),
+            PeerMessage::CanJoin => return self.on_invited(view, sender, Invitee::CanJoin, out),
+            PeerMessage::HasOwnLog => return self.on_invited(view, sender, Invitee::HasOwnLog, out),
             PeerMessage::Invite => {
                 // The operator may have used another address for a master that is already in the group.
                 let is_member = cluster == view.catalog.cluster() && view.catalog.was_ever_replicated();
@@ -169,7 +169,7 @@ impl RaftNode {
             // These may come from another cluster: the sender has no log yet, or has an unused cluster that
             // it will abandon.
             PeerMessage::Moved { .. } | PeerMessage::NeedsCheckpoint => {}
-            _ if cluster != view.catalog.cluster() && cluster != ClusterId(0) => return,
+            _ if cluster.non_zero().is_some_and(|cluster| cluster != view.catalog.cluster()) => return,
             PeerMessage::Raft(_) if to != me => {
                 return self.reply(view, sender, PeerMessage::Moved { old_id: to }, out);
             }
@@ -206,7 +206,7 @@ impl RaftNode {
             PeerMessage::Removed => {
                 let text = super::accept_backup::removed_message();
                 out.note(Level::Info, text.clone());
-                out.halt(text, false);
+                out.shut_down(text);
             }
             PeerMessage::Offer { index, term } => {
                 self.on_offer(view, sender, CheckpointId { index, term }, out)

@@ -42,6 +42,12 @@ const MAX_DOUBLINGS: u32 = 8;
 /// leadership takes to pass through five masters.
 const BACKOFF_TENURES: u64 = 16;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OwnRole {
+    Leader,
+    Follower,
+}
+
 /// A master's minimum time as leader doubles with each transfer that it makes, so that leadership does not
 /// keep moving when no master reaches all nodes.
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -114,7 +120,7 @@ impl FitnessTracker {
 
     /// Counts a client's request. Client id 0 is the daemon itself, and is ignored.
     pub(crate) fn on_client(&mut self, now: Time, client: ClientId) {
-        if client == ClientId(0) {
+        if client.non_zero().is_none() {
             return;
         }
         if let Some((_, last)) = self.clients.get_mut(&client) {
@@ -141,12 +147,13 @@ impl FitnessTracker {
     }
 
     /// Returns this master's fitness report. A leader counts all nodes that contact it.
-    fn own(&self, now: Time, leads: bool) -> Fitness {
-        let is_unserved =
-            |(since, last): &&(Time, Time)| leads || *last >= *since + UNSERVED_CLIENT_THRESHOLD;
+    fn own(&self, now: Time, role: OwnRole) -> Fitness {
+        let is_unserved = |(since, last): &&(Time, Time)| {
+            role == OwnRole::Leader || *last >= *since + UNSERVED_CLIENT_THRESHOLD
+        };
         Fitness {
             has_fast_disk: !self.disk.is_slow(now),
-            servers: self.servers.len() as u32 + if leads { self.connected } else { 0 },
+            servers: self.servers.len() as u32 + if role == OwnRole::Leader { self.connected } else { 0 },
             clients: self.clients.values().filter(is_unserved).count() as u32,
             served_ms: 0,
         }
@@ -175,7 +182,10 @@ impl RaftNode {
             self.split_brain_state.on_served(view.now);
         }
         let served_ms = self.split_brain_state.served_ms(view.now);
-        let own = Fitness { served_ms, ..self.callers.own(view.now, leads) };
+        let own = Fitness {
+            served_ms,
+            ..self.callers.own(view.now, if leads { OwnRole::Leader } else { OwnRole::Follower })
+        };
         let others = view.catalog.masters().keys().filter(|master| **master != self.membership.me);
         for master in others.filter(|master| self.level_of(**master) >= Some(levels::CLUSTER_HEALTH)) {
             self.send_to(view, *master, PeerMessage::Fitness(own), out);
@@ -251,7 +261,7 @@ impl RaftNode {
         {
             return ("", Vec::new());
         }
-        let own = self.callers.own(view.now, true);
+        let own = self.callers.own(view.now, OwnRole::Leader);
         let by_servers = fit_voters(&|other| other.servers > 2 * own.servers);
         if !by_servers.is_empty() {
             return ("far more chunkservers reach another master: transferring leadership to it", by_servers);
@@ -283,7 +293,9 @@ mod tests {
         callers.on_client(at(0), ClientId(2));
         callers.on_client(at(1_000), ClientId(2));
         callers.on_server(at(0), ServerId(1));
-        let fitness_of = |callers: &FitnessTracker, leads| callers.own(at(1_000), leads);
+        let fitness_of = |callers: &FitnessTracker, leads| {
+            callers.own(at(1_000), if leads { OwnRole::Leader } else { OwnRole::Follower })
+        };
         assert_eq!(
             fitness_of(&callers, false),
             Fitness { has_fast_disk: true, servers: 1, clients: 1, served_ms: 0 }

@@ -29,6 +29,12 @@ const INVITE_TIMEOUT: Span = Span::from_ms(10_000);
 /// A learner has caught up once it lags by at most this many records.
 const MAX_PROMOTION_LAG: Limit<u64> = Limit::new("raft.promotion_lag", 1_000, 2);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Invitee {
+    CanJoin,
+    HasOwnLog,
+}
+
 /// The time of a master's latest message, and the feature level that it supports.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Contact {
@@ -60,13 +66,13 @@ impl RaftNode {
         &mut self,
         view: View<'_>,
         sender: Sender<'_>,
-        can_join: bool,
+        invitee: Invitee,
         out: &mut Actions,
     ) {
         // Its advertised address may differ from the one that the operator gave. Only one invitation is
         // active at a time, so no match is needed.
         let Some(invite) = self.membership.invites.first_mut() else { return };
-        if can_join {
+        if invitee == Invitee::CanJoin {
             invite.responder = Some((sender.id, sender.address.clone()));
             if !view.catalog.was_ever_replicated() && !self.membership.is_founding {
                 // This master is about to become a voter, so its id and vote must be durable first.

@@ -23,7 +23,7 @@ mod peers;
 pub(super) mod promises;
 pub(super) mod proposal;
 mod read_barrier;
-mod recovery;
+pub(super) mod recovery;
 mod split_brain;
 mod startup_quorum;
 mod transfer;

@@ -19,6 +19,12 @@ use cairn_core_types::consensus::{Ballot, Entry, MembershipChange, Start};
 use cairn_core_types::machine::Level;
 use cairn_core_types::reached;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecoverFrom {
+    ReceivedCheckpoint,
+    OwnLog,
+}
+
 impl RaftNode {
     /// Buffers a record that was replayed from a replicated log and may not be committed. Returns whether it
     /// accepts a backup, which commits all replayed records regardless of the other masters.
@@ -90,7 +96,7 @@ impl RaftNode {
             }
             (Some(reason), Ok(_)) => out.push(Action::AwaitCopy(reason)),
             // Without a vote file, there never were other masters to copy from.
-            (Some(reason), Err(_)) => out.halt(reason, true),
+            (Some(reason), Err(_)) => out.fail(reason),
         }
     }
 
@@ -158,8 +164,8 @@ impl RaftNode {
         self.acknowledge_checkpoint(view, out);
     }
 
-    /// Restarts recovery from disk. If `replaces` is set, the received checkpoint replaces the log.
-    pub(crate) fn restart_recovery(&mut self, replaces: bool, out: &mut Actions) {
+    /// Restarts recovery from disk. If `source` is `ReceivedCheckpoint`, the received checkpoint replaces the log.
+    pub(crate) fn restart_recovery(&mut self, source: RecoverFrom, out: &mut Actions) {
         self.leave(out);
         self.membership.awaits = None;
         self.restored.clear();
@@ -167,6 +173,6 @@ impl RaftNode {
         self.startup.restart_recovery();
         self.age = Age::default();
         self.ballot = Ballot::default();
-        out.push(Action::RestartRecovery(replaces));
+        out.push(Action::RestartRecovery(source == RecoverFrom::ReceivedCheckpoint));
     }
 }

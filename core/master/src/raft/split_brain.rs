@@ -220,7 +220,7 @@ impl RaftNode {
                 self.send_to(view, *master, PeerMessage::Overruled(*their_position), out);
             }
             if view.now >= at {
-                out.halt(self.describe_split_brain(view, address, *their_position), false);
+                out.shut_down(self.describe_split_brain(view, address, *their_position));
             }
         } else if let Some((address, accepted)) = self.superseded_by(view)
             && self.is_raft_group_abandoned(view)
@@ -228,7 +228,7 @@ impl RaftNode {
             reached!("group.given_up");
             let reason = super::diagnosis::replaced_message(address, Some(accepted));
             out.note(Level::Alarm, reason.clone());
-            out.halt(reason, false);
+            out.shut_down(reason);
         }
     }
 
@@ -293,7 +293,7 @@ impl RaftNode {
         let reason = self.describe_split_brain(view, address, their_position);
         out.note(Level::Alarm, reason.clone());
         if !view.catalog.was_ever_replicated() {
-            return out.halt(reason, false);
+            return out.shut_down(reason);
         }
         self.split_brain_state.rival = Some((address.clone(), their_position));
         self.split_brain_state.stops_at = Some(view.now + STOP_DELAY);

@@ -458,11 +458,13 @@ impl RaftNode {
         let status = PeerStatus { requested_at: Some(view.now), ..self.own_status(view) };
         let others = view.catalog.masters().iter().filter(|(master, _)| **master != self.membership.me);
         for (master, seat) in others {
-            let peer_message = match self.supports_peer_status(view, *master) {
-                true => PeerMessage::PeerStatus(status.clone()),
+            let peer_message = if self.supports_peer_status(view, *master) {
+                PeerMessage::PeerStatus(status.clone())
+            } else if is_leaderless {
                 // The response to an invitation reveals the master's feature level.
-                false if is_leaderless => PeerMessage::Invite,
-                false => continue,
+                PeerMessage::Invite
+            } else {
+                continue;
             };
             let last_address = self.membership.contacts.get(master).map(|contact| &contact.address);
             out.send_at(

@@ -19,10 +19,11 @@ use super::vote_file::Vote;
 use super::{RaftNode, View};
 use crate::log::checkpoint::{self, COPY, PIECE};
 use crate::log::oplog::path;
+use crate::raft::recovery::RecoverFrom;
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::run_start_time;
 use cairn_core_catalog::tree::image::ImageWriter;
-use cairn_core_types::consensus::Entry;
+use cairn_core_types::consensus::{Entry, TransferOutcome};
 use cairn_core_types::disk::{DiskError, DiskRequest, DiskResult};
 use cairn_core_types::id::{Address, OpId};
 use cairn_core_types::machine::Level;
@@ -191,7 +192,7 @@ impl RaftNode {
     pub(super) fn on_transfer_done(&mut self, from: u64, index: u64) {
         if self.transfer.sending.get(&from).is_some_and(|sending| sending.index == index) {
             self.transfer.sending.remove(&from);
-            self.consensus.on_checkpoint_sent(from, true);
+            self.consensus.on_checkpoint_sent(from, TransferOutcome::Done);
         }
     }
 
@@ -273,7 +274,7 @@ impl RaftNode {
     pub(super) fn install_or_remove_checkpoint(&mut self, view: View<'_>, out: &mut Actions) -> bool {
         let Some((index, catalog)) = self.transfer.waiting.take() else { return false };
         if catalog.is_some_and(|catalog| self.is_behind(view, &catalog)) {
-            self.restart_recovery(true, out);
+            self.restart_recovery(RecoverFrom::ReceivedCheckpoint, out);
             return true;
         }
         reached!("transfer.needed_no_more");
@@ -357,7 +358,7 @@ impl RaftNode {
                 let Incoming { from, address, index, .. } = incoming.clone();
                 self.transfer.incoming = None;
                 self.transfer.sender_to_notify = Some((from, address, index));
-                self.restart_recovery(false, out);
+                self.restart_recovery(RecoverFrom::OwnLog, out);
             }
             (Step::Requesting | Step::PersistingId | Step::AwaitingIdleDisk, Ok(_)) => {}
         }
@@ -391,7 +392,9 @@ impl RaftNode {
             }
         }
         let silent = self.transfer.sending.extract_if(.., |_, sending| view.now >= sending.until);
-        silent.map(|(master, _)| master).for_each(|master| self.consensus.on_checkpoint_sent(master, false));
+        silent
+            .map(|(master, _)| master)
+            .for_each(|master| self.consensus.on_checkpoint_sent(master, TransferOutcome::Failed));
         // Repeat the offer before the first piece and after the last: a receiver that crashed or failed to
         // store the checkpoint does not report it.
         let is_due =

@@ -136,7 +136,7 @@ impl RaftNode {
             (_, Err(error)) => {
                 let reason =
                     format!("{FILE_NAME}: {error}; a master that cannot persist its vote must not vote");
-                out.halt(reason, true);
+                out.fail(reason);
             }
             (Step::Writing, Ok(_)) => votes.start(Step::Syncing, DiskRequest::Sync(path(NEW_FILE_NAME)), out),
             (Step::Syncing, Ok(_)) => {

@@ -11,9 +11,15 @@ use cairn_core_types::access::{Secret, ShardSource, Ticket, TicketShard};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{DecodePlan, Decoder, ReplicaPlace, SealedChunk};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ShardPlaces {
+    Located,
+    Unknown,
+}
+
 /// The leader's plan for a chunk, if it is part of a stripe and some chunkserver can decode.
 pub(super) fn decode_plan(cx: &Context, cluster: &mut Cluster, chunk: ChunkId) -> Option<Box<DecodePlan>> {
-    let mut ticket = ticket_without_sources(cx, chunk, true)?;
+    let mut ticket = ticket_without_sources(cx, chunk, ShardPlaces::Located)?;
     let mut holders: Vec<ReplicaPlace> = Vec::new();
     for shard in ticket.shards.iter_mut().filter(|shard| shard.chunk != chunk) {
         let mut places = cluster.readable_replicas(cx, shard.chunk);
@@ -64,7 +70,7 @@ pub(super) fn unlocated_decode_plan(
     chunk: ChunkId,
     servers: &[ReplicaPlace],
 ) -> Option<Box<DecodePlan>> {
-    let mut ticket = ticket_without_sources(cx, chunk, false)?;
+    let mut ticket = ticket_without_sources(cx, chunk, ShardPlaces::Unknown)?;
     ticket.servers = servers.iter().map(|place| (place.server, place.address.clone())).collect();
     for shard in ticket.shards.iter_mut().filter(|shard| shard.chunk != chunk) {
         shard.sources = (0..servers.len() as u16).map(|server| ShardSource { server, token: None }).collect();
@@ -72,7 +78,7 @@ pub(super) fn unlocated_decode_plan(
     plan(ticket, servers.to_vec())
 }
 
-fn ticket_without_sources(cx: &Context, chunk: ChunkId, is_located: bool) -> Option<Ticket> {
+fn ticket_without_sources(cx: &Context, chunk: ChunkId, shards_are: ShardPlaces) -> Option<Ticket> {
     let (stripe_id, _) = cx.catalog.chunk(chunk)?.group?;
     let stripe = cx.catalog.group(stripe_id)?;
     let shard = |id| {
@@ -81,7 +87,13 @@ fn ticket_without_sources(cx: &Context, chunk: ChunkId, is_located: bool) -> Opt
     };
     let shards: Vec<TicketShard> = stripe.members(stripe_id).map(shard).collect::<Option<_>>()?;
     let wanted = shards.iter().position(|shard| shard.chunk == chunk)? as u8;
-    Some(Ticket { code: stripe.code(), wanted, shards, servers: Vec::new(), is_located })
+    Some(Ticket {
+        code: stripe.code(),
+        wanted,
+        shards,
+        servers: Vec::new(),
+        is_located: shards_are == ShardPlaces::Located,
+    })
 }
 
 fn plan(ticket: Ticket, decoders: Vec<ReplicaPlace>) -> Option<Box<DecodePlan>> {

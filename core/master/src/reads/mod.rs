@@ -7,6 +7,7 @@ pub(super) mod stale;
 use crate::cluster::Cluster;
 use crate::cluster::replicas::lost;
 use crate::context::Context;
+use crate::stripes::shards::StripeDetail;
 use crate::stripes::{Stripes, shards};
 use crate::tails::OpenTails;
 use cairn_core_types::error::MasterError;
@@ -67,7 +68,8 @@ pub(super) fn add_replicas(
         if cx.catalog.has_cold() {
             // The other shards contain other users' files.
             let may_read_all_shards = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
-            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, may_read_all_shards);
+            let detail = if may_read_all_shards { StripeDetail::AllShards } else { StripeDetail::Summary };
+            extent.group = shards::stripe_plan(cx, cluster, extent.chunk.chunk, detail);
             if !may_read_all_shards {
                 extent.decode = degraded::decode_plan(cx, cluster, extent.chunk.chunk);
             }

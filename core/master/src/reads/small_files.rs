@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use cairn_core_catalog::Catalog;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::{FileKind, Identity, SmallFiles};
+use cairn_core_types::page::EntryPage;
 
 /// Returns the small files that `identity` may read among the entries after the name `after`. The plan has no
 /// replicas yet.
@@ -14,7 +15,7 @@ pub(crate) fn find(
     path: &str,
     after: Option<&str>,
 ) -> Result<SmallFiles, MasterError> {
-    let (entries, _) = catalog.list(identity, path, after, SmallFiles::MAX_ENTRIES)?;
+    let EntryPage { entries, .. } = catalog.list(identity, path, after, SmallFiles::MAX_ENTRIES)?;
     let mut located = Vec::new();
     let mut bytes = 0;
     for entry in entries {

@@ -41,6 +41,13 @@ const RETRY_DELAY: Span = Span::from_ms(1_000);
 /// How long a server that failed to make a copy is avoided for that chunk.
 const AVOID_TTL: Span = Span::from_ms(30_000);
 
+/// Data is critical if one more failure loses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RepairUrgency {
+    Critical,
+    Routine,
+}
+
 #[derive(Clone, Debug, Hash)]
 struct Copy {
     /// The preferred source of a copy, or the k sources of a reconstruction.
@@ -100,10 +107,10 @@ impl Repair {
         self.doubts.has_reports
     }
 
-    /// Returns whether the cluster's limit allows another repair. Data `is_critical` if one more failure
-    /// loses it.
-    pub(crate) fn has_free_stream(&self, cx: &Context, cluster: &Cluster, is_critical: bool) -> bool {
-        let is_slowed = self.doubts.are_many_reporting || self.doubts.is_outage && !is_critical;
+    /// Returns whether the cluster's limit allows another repair.
+    pub(crate) fn has_free_stream(&self, cx: &Context, cluster: &Cluster, urgency: RepairUrgency) -> bool {
+        let is_slowed =
+            self.doubts.are_many_reporting || self.doubts.is_outage && urgency == RepairUrgency::Routine;
         self.repairs < if is_slowed { base_limit(cx) } else { max_repairs(cx, cluster) }
     }
 
@@ -149,7 +156,7 @@ impl Repair {
 
     /// Returns the targets of a chunk's copies in flight.
     pub(crate) fn targets(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
-        self.copies.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, target), _)| *target)
+        self.copies.range((chunk, ServerId::MIN)..=(chunk, ServerId::MAX)).map(|((_, target), _)| *target)
     }
 
     /// Returns each copy in flight: its chunk, its target, its sources, and whether it is a move.
@@ -168,7 +175,7 @@ impl Repair {
 
     /// Returns the servers that recently failed to copy a chunk.
     pub(super) fn failed_for(&self, chunk: ChunkId) -> impl Iterator<Item = ServerId> {
-        self.failed.range((chunk, ServerId(0))..=(chunk, ServerId(u64::MAX))).map(|((_, server), _)| *server)
+        self.failed.range((chunk, ServerId::MIN)..=(chunk, ServerId::MAX)).map(|((_, server), _)| *server)
     }
 
     pub(super) fn is_delayed(&self, chunk: ChunkId) -> bool {
@@ -284,8 +291,8 @@ impl Repair {
         if wanted == 0 {
             return None;
         }
-        let is_critical = good <= 1;
-        if !self.has_free_stream(cx, cluster, is_critical) {
+        let urgency = if good <= 1 { RepairUrgency::Critical } else { RepairUrgency::Routine };
+        if !self.has_free_stream(cx, cluster, urgency) {
             return Some(Obstacle::Streams);
         }
         let has_any =
@@ -330,7 +337,7 @@ impl Repair {
                 return None;
             };
             // All these copies read from one source, so an earlier one may have taken its last stream.
-            if !self.has_free_stream(cx, cluster, is_critical) || self.is_busy(cx, first_source) {
+            if !self.has_free_stream(cx, cluster, urgency) || self.is_busy(cx, first_source) {
                 return Some(Obstacle::Streams);
             }
             reached!("repair.copy");

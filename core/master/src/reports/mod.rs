@@ -58,7 +58,7 @@ impl ReportFetches {
         }
         let report = locations.begin_paged_report(server);
         self.fetches
-            .insert(server, Fetch { report, next: ChunkId(0), awaits_page: false, has_successor: false });
+            .insert(server, Fetch { report, next: ChunkId::MIN, awaits_page: false, has_successor: false });
         self.turns.push_back(server);
     }
 

@@ -59,7 +59,7 @@ fn moves_any_open_tail(catalog: &Catalog, raft: &RaftNode) -> bool {
     };
     raft.proposes(|change| match change {
         Change::Link { file, .. } => has_tail(*file),
-        Change::Restore { .. } => catalog.tails_after(FileId(0)).any(|(file, tail)| {
+        Change::Restore { .. } => catalog.open_tails().any(|(file, tail)| {
             catalog.is_discarded(file)
                 && catalog.chunk(tail).is_some_and(|chunk| !chunk.is_partially_referenced)
         }),

@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use crate::caller::WaitFor;
 use crate::cluster::Cluster;
 use crate::cluster::replicas::lost;
 use crate::context::Context;
@@ -38,10 +39,10 @@ pub(crate) fn open_source_tails(
     cx: &Context,
     identity: &Identity,
     body: &MasterRequest,
-    first_ignored_tail: ChunkId,
+    wait_for: WaitFor,
 ) -> Vec<ChunkId> {
     let tail =
-        |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| *chunk < first_ignored_tail);
+        |file| cx.catalog.tail(file).map(|(chunk, ..)| chunk).filter(|chunk| wait_for.includes(*chunk));
     match body.rules().source {
         // The length of a file is unknown while a client is appending to it.
         Source::Edits(edits) => {

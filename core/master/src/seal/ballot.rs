@@ -104,10 +104,12 @@ pub(super) fn decide(
         return Decision::Seal { length, crc, holders };
     }
     let short: Vec<usize> = shorter.iter().map(|vote| vote.slot).collect();
-    match short.is_empty() {
-        true if stage == Timeouts::Over && !waiting => Decision::StandIn { length },
-        true => wait,
-        false => Decision::Complete { length, crc, holders, short },
+    if !short.is_empty() {
+        Decision::Complete { length, crc, holders, short }
+    } else if stage == Timeouts::Over && !waiting {
+        Decision::StandIn { length }
+    } else {
+        wait
     }
 }
 

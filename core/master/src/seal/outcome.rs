@@ -7,7 +7,7 @@ use super::ballot::Ballot;
 use super::task::{Continuation, RESEND_INTERVAL, SealTask, Waiter};
 use super::votes::Prefix;
 use super::{SealEnv, Seals};
-use crate::caller::Parked;
+use crate::caller::{Parked, WaitFor};
 use crate::context::outbox::{ComponentEvent, Outbox};
 use cairn_core_catalog::Owner;
 use cairn_core_catalog::command::Change;
@@ -102,8 +102,10 @@ impl SealTask {
             if let Continuation::Resume { body: body @ MasterRequest::Edit { .. }, first_ignored_tail } =
                 waiter.continuation
             {
-                env.out
-                    .push(ComponentEvent::Resume(Parked { caller: waiter.caller, body }, first_ignored_tail));
+                env.out.push(ComponentEvent::Resume(
+                    Parked { caller: waiter.caller, body },
+                    WaitFor::TailsBefore(first_ignored_tail),
+                ));
                 continue;
             }
             reached!("seal.quorum_lost");
@@ -153,9 +155,10 @@ impl Seals {
                     let end = cx.catalog.tail_end(&caller.identity, chunk, task.version, writer);
                     out.respond(&caller, end.ok_or(MasterError::ChunkNotOpen(chunk)));
                 }
-                Continuation::Resume { body, first_ignored_tail } => {
-                    out.push(ComponentEvent::Resume(Parked { caller, body }, first_ignored_tail))
-                }
+                Continuation::Resume { body, first_ignored_tail } => out.push(ComponentEvent::Resume(
+                    Parked { caller, body },
+                    WaitFor::TailsBefore(first_ignored_tail),
+                )),
             }
         }
     }

@@ -317,7 +317,7 @@ impl Servers {
             has_paged_reports: request.has_paged_reports,
             paths: request.paths,
             reserved: BTreeMap::new(),
-            reported_before: ChunkId(0),
+            reported_before: ChunkId::MIN,
             load: 0,
             traffic: None,
             speed,

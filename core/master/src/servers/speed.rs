@@ -31,6 +31,14 @@ const MIN_SLOW_HEARTBEATS: u64 = 10;
 /// The upper limit of that period.
 const MAX_SLOW_HEARTBEATS: u64 = 1_000;
 
+/// A server became slow or recovered.
+struct SpeedChange {
+    server: ServerId,
+    is_slow: bool,
+    /// For the log.
+    latency_text: String,
+}
+
 /// A chunkserver's reported latency, and whether it counts as slow.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Speed {
@@ -57,9 +65,8 @@ impl Servers {
         self.by_id(server).is_some_and(Server::is_slow)
     }
 
-    /// Compares all reachable servers. Returns those that became slow or recovered, each with a description
-    /// for the log.
-    fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<(ServerId, bool, String)> {
+    /// Compares all reachable servers. Returns those that became slow or recovered.
+    fn compare(&mut self, now: Time, heartbeat: Span) -> Vec<SpeedChange> {
         let interval = heartbeat.min(MAX_HEARTBEAT_INTERVAL);
         let pace = |server: &Server| {
             if !server.is_usable() {
@@ -110,7 +117,7 @@ impl Servers {
                 } else {
                     format!("{} for a sync, others {}", format_ms(pace.sync_us), format_ms(median_sync))
                 };
-                changed.push((*id, speed.is_slow, latency_text));
+                changed.push(SpeedChange { server: *id, is_slow: speed.is_slow, latency_text });
             }
         }
         changed
@@ -119,7 +126,8 @@ impl Servers {
     /// Detects slow chunkservers. Returns whether one has become slow.
     pub(crate) fn detect_slow_servers(&mut self, cx: &Context, out: &mut Outbox) -> bool {
         let mut any_slow = false;
-        for (server, is_slow, latency_text) in self.compare(cx.now, ms(cx.config.heartbeat_ms)) {
+        for SpeedChange { server, is_slow, latency_text } in self.compare(cx.now, ms(cx.config.heartbeat_ms))
+        {
             let Some(known) = self.by_id(server) else { continue };
             let name = format!("{server} at {}", known.address);
             if is_slow {

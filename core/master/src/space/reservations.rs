@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::Storage;
 use crate::cluster::space_demand::{Demand, Shortage};
 use crate::context::outbox::Outbox;
-use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::StorageClass;
 use cairn_core_types::reached;
 
@@ -26,7 +26,7 @@ pub(super) fn seal_tails(
         Some(_) => 0,
         None => cx.config.dead_after_ms.saturating_mul(2),
     };
-    let tails = cx.catalog.tails_after(FileId(0)).map(|(_, chunk)| chunk);
+    let tails = cx.catalog.open_tails().map(|(_, chunk)| chunk);
     let mut tails: Vec<ChunkId> = tails
         .filter(|chunk| {
             idle_ms(*chunk) >= min_idle_ms && (includes_packs || cx.catalog.pack_of_tail(*chunk).is_none())

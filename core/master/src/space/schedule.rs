@@ -182,7 +182,8 @@ impl Scheduler {
         has_mixed_chunks: bool,
     ) -> Option<CompactionTask> {
         let cx = storage.cx;
-        let (headroom, has_room) = room(storage);
+        let headroom = headroom(storage);
+        let has_room = has_room(storage);
         let is_repairing = storage.repair.in_flight() > 0;
         let keep = has_room && excess == 0;
         if has_room && !is_repairing && cx.now >= self.next_defragmentation {
@@ -215,12 +216,14 @@ impl Scheduler {
 
     /// Returns the threshold of a compaction that writers or the bound on garbage need, if there is one.
     fn urgent_threshold(&self, storage: &Storage<'_>, excess: u64) -> Option<u8> {
-        let (headroom, _) = room(storage);
+        let headroom = headroom(storage);
         let is_repairing = storage.repair.in_flight() > 0;
-        let urgent: &[u8] = match self.is_needed_by_writers || headroom == 0 && !is_repairing {
-            true => &[HALF_DEAD, MIN_DEAD_PERCENT],
-            false if excess > 0 => &[HALF_DEAD],
-            false => &[],
+        let urgent: &[u8] = if self.is_needed_by_writers || headroom == 0 && !is_repairing {
+            &[HALF_DEAD, MIN_DEAD_PERCENT]
+        } else if excess > 0 {
+            &[HALF_DEAD]
+        } else {
+            &[]
         };
         urgent.iter().copied().find(|percent| self.has_work(storage, *percent))
     }
@@ -231,7 +234,7 @@ impl Scheduler {
         if storage.repair.in_flight() > 0 {
             return None;
         }
-        let (_, has_room) = room(storage);
+        let has_room = has_room(storage);
         let is_replicated = || matches!(storage.stripes.class_counts(cx, storage.cluster), (0, 0, ..));
         let space = storage.gc.space(cx);
         let dead = space.dead.saturating_sub(cx.catalog.retained_bytes());
@@ -257,9 +260,13 @@ impl Scheduler {
     }
 }
 
-/// Returns the space above the last tenth of the cluster, and whether work that is not urgent may use it.
-fn room(storage: &Storage<'_>) -> (u64, bool) {
+/// Returns the space above the last tenth of the cluster.
+fn headroom(storage: &Storage<'_>) -> u64 {
     let capacity = storage.cluster.capacity(storage.cx);
-    let headroom = capacity.available.saturating_sub(capacity.total / 10);
-    (headroom, headroom > 0 && !storage.cluster.is_space_needed())
+    capacity.available.saturating_sub(capacity.total / 10)
+}
+
+/// Returns whether work that is not urgent may use the headroom.
+fn has_room(storage: &Storage<'_>) -> bool {
+    headroom(storage) > 0 && !storage.cluster.is_space_needed()
 }

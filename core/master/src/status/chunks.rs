@@ -5,7 +5,7 @@ use super::Report;
 use crate::stripes::shards;
 use cairn_core_catalog::{Chunk, OpenChunk, Owner};
 use cairn_core_types::config::ms;
-use cairn_core_types::id::{ChunkId, FileId};
+use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{Problem, StorageClass};
 
 /// The problem of an open chunk.
@@ -90,7 +90,7 @@ impl Report<'_> {
             lost_scratch,
             awaits_finish_restore: false,
         };
-        let tails = catalog.tails_after(FileId(0)).map(|(_, tail)| tail);
+        let tails = catalog.open_tails().map(|(_, tail)| tail);
         for chunk in tails.chain(catalog.open_upload_chunks()) {
             let Some(entry) = catalog.chunk(chunk) else { continue };
             let Some(found) = entry.open().and_then(|open| self.open_problem(chunk, &entry, open)) else {

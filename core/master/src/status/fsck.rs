@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use super::Report;
 use crate::locations::{Quality, Replica};
 use crate::stripes::env::ReplicaView;
+use crate::stripes::health::ShardProblems;
 use crate::stripes::shards;
 use cairn_core_catalog::Chunk;
 use cairn_core_types::error::MasterError;
@@ -119,7 +120,7 @@ impl Report<'_> {
         let mut good = self.cluster.locations.good_writable_count(chunk, expected);
         let goal = entry.replicas();
         let mut lacks_racks = 0;
-        let (in_group, crowds_rack) = match entry.group {
+        let ShardProblems { in_group, crowds_rack } = match entry.group {
             Some((group, _)) if self.cluster.locations.is_readable(chunk, expected) => {
                 self.stripes.shard_problem(
                     ReplicaView { cx: self.cx, cluster: self.cluster, repair: self.repair },
@@ -127,10 +128,11 @@ impl Report<'_> {
                     chunk,
                 )
             }
-            Some(_) => {
-                (shards::is_recoverable(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost), false)
-            }
-            None => (None, false),
+            Some(_) => ShardProblems {
+                in_group: shards::is_recoverable(self.cx, self.cluster, chunk).then_some(GroupProblem::Lost),
+                crowds_rack: false,
+            },
+            None => ShardProblems::default(),
         };
         let problem = match entry.open() {
             Some(open) => {

@@ -40,7 +40,7 @@ use crate::space::SpaceReclaimer;
 use crate::stripes::Stripes;
 use cairn_core_catalog::resolve_options;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{FileId, ServerId};
+use cairn_core_types::id::ServerId;
 use cairn_core_types::message::{
     ClusterStatus, MasterRequest, ServerStatus, StorageClass, StorageOptions, VolumeCondition, VolumeStatus,
 };
@@ -87,7 +87,7 @@ impl Report<'_> {
 
     /// Returns the replication target of each open tail that was granted to fewer servers.
     fn unmet_targets_of_tails(&self) -> impl Iterator<Item = u8> {
-        self.cx.catalog.tails_after(FileId(0)).filter_map(|(_, tail)| {
+        self.cx.catalog.open_tails().filter_map(|(_, tail)| {
             let entry = self.cx.catalog.chunk(tail).filter(|entry| entry.is_granted_below_target())?;
             Some(entry.replicas())
         })

@@ -21,7 +21,7 @@ impl Report<'_> {
                 && self.cluster.corrupt_replicas(self.cx, *chunk) > 0
                 && !shards::is_recoverable(self.cx, self.cluster, *chunk)
         };
-        locations.index().needing_cleanup_after(ChunkId(0)).take(MAX_EXAMINED).filter(is_lost).count() as u64
+        locations.index().needing_cleanup_after(None).take(MAX_EXAMINED).filter(is_lost).count() as u64
     }
 
     /// When the master can start the next repair, of replicas or of a stripe.

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use super::env::StripeEnv;
 use super::placement::is_complete;
 use super::select::{SelectionRound, StripePlan};
-use super::shards::Computation;
+use super::shards::{Assignment, Computation};
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::context::Context;
 use crate::context::outbox::Outbox;
@@ -165,7 +165,7 @@ impl Stripes {
         }
         let ids: Vec<ChunkId> = data.iter().map(StripeShard::id).collect();
         let encoding = Encoding {
-            stripe_id: ChunkId(0),
+            stripe_id: ChunkId::NONE,
             code,
             shards: data,
             placement,
@@ -440,7 +440,7 @@ fn seal_stripe(env: &mut StripeEnv<'_>, encoding: &mut Encoding) -> Result<(), S
             violation!("stripe {} is about to be sealed without all its parity", encoding.stripe_id).0
         );
     }
-    let (placement, _) = shards::best_assignment(
+    let Assignment { placement, .. } = shards::best_assignment(
         env.cluster,
         encoding.code,
         &shards::locations_of(env.cluster, env.repair, &encoding.shards, ReplicaFilter::Confirmed),

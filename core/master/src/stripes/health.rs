@@ -16,6 +16,7 @@ use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::repair::Repair;
+use crate::stripes::shards::Assignment;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::invariant;
@@ -27,6 +28,13 @@ use cairn_core_types::time::Time;
 const LOWEST_PRIORITY: FaultTolerance = FaultTolerance { servers: u8::MAX, racks: u8::MAX };
 /// The maximum number of shards that are queued for reconstruction on behalf of readers.
 const MAX_REQUESTED_SHARDS: Limit<usize> = Limit::new("stripes.requested_shards", 256, 1);
+
+#[derive(Default)]
+pub(crate) struct ShardProblems {
+    pub(crate) in_group: Option<GroupProblem>,
+    /// Its rack holds too many shards of the stripe.
+    pub(crate) crowds_rack: bool,
+}
 
 /// Counts of the problems of one stripe, or their sum over all stripes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -175,7 +183,7 @@ impl Health {
         let urgent: Vec<_> =
             after((first, self.urgent_cursor)).take_while(|(priority, _)| *priority == first).collect();
         let rotation: Vec<_> = after(self.cursor).collect();
-        self.urgent_cursor = urgent.get(count - 1).map_or(ChunkId(0), |(_, stripe_id)| *stripe_id);
+        self.urgent_cursor = urgent.get(count - 1).map_or(ChunkId::MIN, |(_, stripe_id)| *stripe_id);
         self.cursor = rotation.get(count - 1).copied().unwrap_or_default();
         let mut all: BTreeSet<_> =
             self.order.iter().copied().take(count).chain(urgent).chain(rotation).collect();
@@ -245,19 +253,18 @@ impl Stripes {
             .is_some_and(|assessment| assessment.problems.too_wide + assessment.problems.few_racks > 0)
     }
 
-    /// Returns the problem of a shard that is present, if any, and whether its rack holds too many shards of
-    /// the stripe.
+    /// Returns the problems of a shard that is present.
     pub(crate) fn shard_problem(
         &self,
         view: ReplicaView<'_>,
         stripe_id: ChunkId,
         chunk: ChunkId,
-    ) -> (Option<GroupProblem>, bool) {
+    ) -> ShardProblems {
         let ReplicaView { cx, cluster, repair } = view;
         let Some((flagged, (code, shards))) =
             self.health.flagged.get(&stripe_id).zip(shards::load_stripe(cx, stripe_id))
         else {
-            return (None, false);
+            return ShardProblems::default();
         };
         let is_unassigned = |filter, per_rack| {
             let placement = assign_servers(&shards::locations_of(cluster, repair, &shards, filter), per_rack);
@@ -270,7 +277,10 @@ impl Stripes {
         let is_exposed = flagged.problems.rack_risk > 0
             && flagged.problems.lost == 0
             && is_in_fatal_rack(cluster, repair, code, &shards, chunk);
-        (shares_server.then_some(GroupProblem::SharedServer), crowds_rack || is_exposed)
+        ShardProblems {
+            in_group: shares_server.then_some(GroupProblem::SharedServer),
+            crowds_rack: crowds_rack || is_exposed,
+        }
     }
 
     /// The first stripes in the repair order that lack a shard or are below their guarantee.
@@ -383,7 +393,7 @@ fn assess(view: ReplicaView<'_>, code: Code, shards: &[StripeShard], racks: &[us
 fn problems_of(view: ReplicaView<'_>, code: Code, shards: &[StripeShard], hosts: usize) -> StripeProblems {
     let ReplicaView { cx, cluster, repair } = view;
     let is_needed = shards.iter().any(|shard| shard.is_encoded);
-    let (placement, is_spread) = shards::best_assignment(
+    let Assignment { placement, is_spread } = shards::best_assignment(
         cluster,
         code,
         &shards::locations_of(cluster, repair, shards, ReplicaFilter::NotDraining),

@@ -8,7 +8,7 @@ pub(super) mod assessment;
 pub(super) mod copy_places;
 mod encode;
 pub(super) mod env;
-mod health;
+pub(super) mod health;
 mod merge;
 pub(super) mod placement;
 mod repair;

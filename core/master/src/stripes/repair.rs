@@ -11,14 +11,14 @@ use alloc::vec::Vec;
 use super::env::StripeEnv;
 use super::health::StripeAssessment;
 use super::placement::assign_servers;
-use super::restore::{self, Remedy, SAFE_TOLERANCE};
+use super::restore::{self, Pacing, Remedy, SAFE_TOLERANCE};
 use super::shards::Computation;
 use super::tolerance::on_fullest_server;
 use super::{ReplicaFilter, StripeShard, Stripes, shards};
 use crate::cluster::candidates::Wanted;
 use crate::context::Context;
 use crate::context::outbox::Outbox;
-use crate::repair::{MoveOrder, base_limit};
+use crate::repair::{MoveOrder, RepairUrgency, base_limit};
 use crate::servers::Server;
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::parity_of;
@@ -59,7 +59,7 @@ impl Stripes {
                 .position(|shard| shard.id() == chunk && shards::sources(env.cluster, shard).is_empty())
             {
                 reached!("groups.asked_for");
-                if env.repair.has_free_stream(cx, env.cluster, true) {
+                if env.repair.has_free_stream(cx, env.cluster, RepairUrgency::Critical) {
                     reconstruct_shard(env, stripe_id, code, &shards, shard_index);
                 }
             }
@@ -106,7 +106,9 @@ impl Stripes {
             .collect();
         if is_endangered || !awaits_servers {
             for shard_index in lost {
-                if env.repair.has_free_stream(cx, env.cluster, tolerance.servers == 0) {
+                let urgency =
+                    if tolerance.servers == 0 { RepairUrgency::Critical } else { RepairUrgency::Routine };
+                if env.repair.has_free_stream(cx, env.cluster, urgency) {
                     reconstruct_shard(env, stripe_id, code, &shards, shard_index);
                 }
             }
@@ -114,8 +116,9 @@ impl Stripes {
         let remedy = self.remedy(env.view(), &flagged, code, &shards);
         if remedy == Remedy::Dissolve {
             let is_urgent = is_endangered || problems.misplaced + problems.needs_draining_server > 0;
+            let pacing = if is_urgent { Pacing::IgnoreBandwidth } else { Pacing::WithinBandwidth };
             // Until its turn comes, only moves that separate shards on one server are worth their cost.
-            if self.dissolve_paced(env, stripe_id, &shards, is_urgent) || problems.shared == 0 {
+            if self.dissolve_paced(env, stripe_id, &shards, pacing) || problems.shared == 0 {
                 return;
             }
         }

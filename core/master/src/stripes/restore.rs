@@ -29,6 +29,18 @@ pub(super) const SAFE_TOLERANCE: u8 = 2;
 const NO_ROOM: &str = "too few chunkservers have room for a safer layout; add chunkservers (to the smaller racks, if there are several) or free space";
 const MOVES_DISABLED: &str = "`background_bytes_per_second` is 0, so the master moves no data between racks";
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RackNeed {
+    Two,
+    Any,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pacing {
+    IgnoreBandwidth,
+    WithinBandwidth,
+}
+
 /// How a stripe gets its fault tolerance back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
@@ -77,7 +89,8 @@ impl Stripes {
         if !lacks_servers && !lacks_racks {
             return Remedy::Repair;
         }
-        if !has_room_for_replicas(view, shards, 1, !lacks_servers) {
+        if !has_room_for_replicas(view, shards, 1, if lacks_servers { RackNeed::Any } else { RackNeed::Two })
+        {
             return Remedy::Blocked(NO_ROOM);
         }
         // While shards can still be reconstructed, that is the cheaper way to regain some tolerance.
@@ -100,14 +113,14 @@ impl Stripes {
     }
 
     /// Dissolves a stripe so that its data can be encoded again, unless that would exceed a limit on
-    /// concurrency, space or bandwidth. With `is_urgent`, the bandwidth limit is ignored, as for any repair.
+    /// concurrency, space or bandwidth. With `Pacing::IgnoreBandwidth`, the bandwidth limit is ignored, as for any repair.
     /// Returns whether the stripe is being dissolved.
     pub(super) fn dissolve_paced(
         &mut self,
         env: &mut StripeEnv<'_>,
         stripe_id: ChunkId,
         shards: &[StripeShard],
-        is_urgent: bool,
+        pacing: Pacing,
     ) -> bool {
         let cx = env.cx;
         let data: Vec<StripeShard> = shards.iter().copied().filter(|shard| shard.is_encoded).collect();
@@ -122,8 +135,9 @@ impl Stripes {
         if in_transit >= base_limit(cx)
             || encoder.ending.contains(&stripe_id)
             || data.iter().any(|shard| encoder.contains_chunk(shard.id()))
-            || !is_urgent && sources.iter().any(|(server, _)| env.repair.is_throttled(cx, *server))
-            || !has_room_for_replicas(env.view(), shards, in_transit + 1, false)
+            || pacing == Pacing::WithinBandwidth
+                && sources.iter().any(|(server, _)| env.repair.is_throttled(cx, *server))
+            || !has_room_for_replicas(env.view(), shards, in_transit + 1, RackNeed::Any)
         {
             return false;
         }
@@ -246,7 +260,7 @@ fn has_room_for_replicas(
     view: ReplicaView<'_>,
     shards: &[StripeShard],
     stripes: usize,
-    in_two_racks: bool,
+    racks: RackNeed,
 ) -> bool {
     let ReplicaView { cx, cluster, repair } = view;
     let longest = shards.iter().map(|shard| shard.sealed.length).max().unwrap_or(0);
@@ -273,7 +287,7 @@ fn has_room_for_replicas(
         .zip(shards::locations_of(cluster, repair, shards, ReplicaFilter::NotDraining))
         .filter_map(demand)
         .collect();
-    replicas_fit(spare, chunks, in_two_racks)
+    replicas_fit(spare, chunks, racks == RackNeed::Two)
 }
 
 #[cfg(test)]

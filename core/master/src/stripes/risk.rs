@@ -44,7 +44,7 @@ impl Tolerances {
 
     /// A stripe with the lowest tolerance among those that match.
     fn weakest(&self, matches: impl Fn(&FaultTolerance) -> bool) -> Option<ChunkId> {
-        self.0.iter().find(|(tolerance, _)| matches(tolerance))?.1.from(ChunkId(0)).next()
+        self.0.iter().find(|(tolerance, _)| matches(tolerance))?.1.from(ChunkId::MIN).next()
     }
 }
 
@@ -79,7 +79,7 @@ impl Stripes {
         }
         if changed {
             layout.changed_at = cx.now;
-            self.health.rescan = (!cx.catalog.stripe_codes().is_empty()).then_some(ChunkId(0));
+            self.health.rescan = (!cx.catalog.stripe_codes().is_empty()).then_some(ChunkId::MIN);
         }
     }
 

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::env::StripeEnv;
 use super::restore::{self, SAFE_TOLERANCE};
 use super::{Stripes, shards};
-use crate::repair::Position;
+use crate::repair::{Position, RepairUrgency};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::limits::Limit;
 
@@ -49,14 +49,14 @@ impl Stripes {
         }
         let mut stripes = self.health.round(STRIPES_PER_COPY);
         for position in env.repair.queue.after_copy(&env.cluster.locations) {
-            if !env.repair.has_free_stream(env.cx, env.cluster, true) {
+            if !env.repair.has_free_stream(env.cx, env.cluster, RepairUrgency::Critical) {
                 break;
             }
             self.repair_in_order(env, &[position], &mut stripes);
         }
         // Without a free stream, only the moves of shards can start, and the background step suffices for
         // those.
-        if !env.repair.has_free_stream(env.cx, env.cluster, true) {
+        if !env.repair.has_free_stream(env.cx, env.cluster, RepairUrgency::Critical) {
             stripes.retain(|(tolerated_failures, _)| *tolerated_failures < SAFE_TOLERANCE);
         }
         self.repair_stripes(env, stripes);

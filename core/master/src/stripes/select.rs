@@ -20,6 +20,7 @@ use crate::cluster::candidates::Wanted;
 use crate::context::Context;
 use crate::locations::small_sort::sort_few;
 use crate::repair::{Repair, base_limit};
+use crate::stripes::restore::Pacing;
 use cairn_core_catalog::Chunk;
 use cairn_core_types::config::{MAX_CHUNK_BYTES, ms};
 use cairn_core_types::erasure::Code;
@@ -41,6 +42,12 @@ const MAX_PARTNER_TRIES: usize = 24;
 const PARTNER_SEARCH_COST: usize = 16;
 /// The interval between steps while the scan may find work.
 const STEP_INTERVAL: Span = Span::from_ms(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Chance {
+    Last,
+    Early,
+}
 
 /// Chunks that join a new stripe together or not at all.
 #[derive(Clone, Debug)]
@@ -206,7 +213,7 @@ impl Stripes {
                 continue;
             }
             if let Some(unit) = self.unit_by_id(env.view(), code, chunk) {
-                match self.choose(env, code, &unit, true) {
+                match self.choose(env, code, &unit, Chance::Last) {
                     Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => return,
                     Some(plan) => self.start_chosen_stripe(env, plan),
                     None => self.encoder.round.add_to_pool(&unit),
@@ -254,7 +261,7 @@ impl Stripes {
             others().filter(fits).map(|entry| (entry.unit_id, entry.count)).unzip();
         let Some(chosen) = receivers(code, donor.count, &counts) else { return false };
         let Some((_, shards)) = shards::load_stripe(env.cx, unit.unit_id) else { return false };
-        if !self.dissolve_paced(env, unit.unit_id, &shards, false) {
+        if !self.dissolve_paced(env, unit.unit_id, &shards, Pacing::WithinBandwidth) {
             return false;
         }
         self.encoder.round.mark_dirty();
@@ -293,7 +300,7 @@ impl Stripes {
             if self.merge(env, code, &unit) || may_be_filled {
                 return Some(PARTNER_SEARCH_COST);
             }
-            match self.choose(env, code, &unit, true) {
+            match self.choose(env, code, &unit, Chance::Last) {
                 Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => {
                     self.encoder.round.pool.push_front(oldest);
                     return None;
@@ -318,7 +325,7 @@ impl Stripes {
                 1
             });
         };
-        match self.choose(env, code, &unit, false) {
+        match self.choose(env, code, &unit, Chance::Early) {
             Some(plan) if !self.has_capacity_for(cx, env.repair, &plan) => return None,
             Some(plan) => self.start_chosen_stripe(env, plan),
             None => self.encoder.round.add_to_pool(&unit),
@@ -405,16 +412,10 @@ impl Stripes {
         })
     }
 
-    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`is_last_chance`),
+    /// Plans a stripe from `unit` and partners from the pool. On the unit's last chance (`Chance::Last`),
     /// chunks may be copied to other servers, and a unit that is due may get a narrower code.
-    fn choose(
-        &self,
-        env: &mut StripeEnv<'_>,
-        code: Code,
-        unit: &Unit,
-        is_last_chance: bool,
-    ) -> Option<StripePlan> {
-        let min_shards = if is_last_chance && unit.is_due { 2 } else { code.data.into() };
+    fn choose(&self, env: &mut StripeEnv<'_>, code: Code, unit: &Unit, chance: Chance) -> Option<StripePlan> {
+        let min_shards = if chance == Chance::Last && unit.is_due { 2 } else { code.data.into() };
         let mut summary = PoolEntry::of(unit);
         let reserved = &self.encoder.reserved;
         let mut partners: Vec<PoolEntry> = self
@@ -431,7 +432,7 @@ impl Stripes {
         {
             return None;
         }
-        if !is_last_chance {
+        if chance == Chance::Early {
             partners.reverse();
         }
         // Single chunks fill any gap, so whole stripes go first.
@@ -454,7 +455,7 @@ impl Stripes {
             let Some(other) = self.unit_by_id(env.view(), code, entry.unit_id) else { continue };
             let extended = [&data[..], &other.shards[..]].concat();
             if other.shards.len() == entry.count
-                && place_stripe(env.view(), code, &extended, &locations, is_last_chance).is_some()
+                && place_stripe(env.view(), code, &extended, &locations, chance == Chance::Last).is_some()
             {
                 summary = combined;
                 data = extended;
@@ -465,7 +466,7 @@ impl Stripes {
         if data.len() < min_shards {
             return None;
         }
-        let placement = place_stripe(env.view(), code, &data, &locations, is_last_chance)?;
+        let placement = place_stripe(env.view(), code, &data, &locations, chance == Chance::Last)?;
         if data.iter().any(|shard| shard.target.group.is_some()) {
             reached!("groups.replaced");
         }

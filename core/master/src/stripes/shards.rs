@@ -20,6 +20,18 @@ use cairn_core_types::id::{ChunkId, ServerId};
 use cairn_core_types::message::{GroupMember, GroupPlan, Term};
 use cairn_core_types::time::Span;
 
+pub(crate) struct Assignment<'a> {
+    pub(crate) placement: Vec<Option<ShardLocation<'a>>>,
+    /// Whether all shards are assigned within the rack limit.
+    pub(crate) is_spread: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StripeDetail {
+    AllShards,
+    Summary,
+}
+
 impl Stripes {
     /// Returns whether the copy of a shard on `server` can be dropped: without it the stripe is still
     /// complete, and no worse spread over racks.
@@ -67,14 +79,14 @@ impl Stripes {
         }
         let mut locations = locations_of(cluster, repair, &shards, ReplicaFilter::Confirmed);
         locations[shard_index].extend(replacement.and_then(|id| Some((id, cluster.rack_of(id)?))));
-        let (_, was_spread) = best_assignment(cluster, code, &locations);
+        let was_spread = best_assignment(cluster, code, &locations).is_spread;
         let survived_a_rack = survives_any_rack(code, &locations);
         locations[shard_index].retain(|(id, _)| *id != server);
         // Surplus copies may be all that protects a stripe that cannot be spread.
         if survived_a_rack && !survives_any_rack(code, &locations) {
             return false;
         }
-        let (placement, is_spread) = best_assignment(cluster, code, &locations);
+        let Assignment { placement, is_spread } = best_assignment(cluster, code, &locations);
         is_complete(&placement) && (is_spread || !was_spread)
     }
 }
@@ -154,16 +166,15 @@ pub(super) fn per_rack(cluster: &Cluster, code: Code) -> usize {
     rack_limit(code, &hosts_by_rack(cluster))
 }
 
-/// Assigns as many shards as possible to distinct servers. Also returns whether all are assigned within the
-/// rack limit.
+/// Assigns as many shards as possible to distinct servers.
 pub(super) fn best_assignment<'a>(
     cluster: &Cluster,
     code: Code,
     locations: &[Vec<ShardLocation<'a>>],
-) -> (Vec<Option<ShardLocation<'a>>>, bool) {
+) -> Assignment<'a> {
     match assign_servers(locations, per_rack(cluster, code)) {
-        spread if is_complete(&spread) => (spread, true),
-        _ => (assign_servers(locations, usize::MAX), false),
+        spread if is_complete(&spread) => Assignment { placement: spread, is_spread: true },
+        _ => Assignment { placement: assign_servers(locations, usize::MAX), is_spread: false },
     }
 }
 
@@ -187,7 +198,7 @@ pub(crate) fn assigned_server(
     chunk: ChunkId,
 ) -> Option<ServerId> {
     let (code, shards) = load_stripe(cx, stripe_id)?;
-    let (placement, _) =
+    let Assignment { placement, .. } =
         best_assignment(cluster, code, &locations_of(cluster, repair, &shards, ReplicaFilter::Confirmed));
     let shard_index = shards.iter().position(|shard| shard.id() == chunk)?;
     placement[shard_index].filter(|_| is_complete(&placement)).map(|(server, _)| server)
@@ -203,7 +214,7 @@ pub(super) fn other_shard_locations<'a>(
 ) -> Vec<ShardLocation<'a>> {
     let other_shards: Vec<StripeShard> = shards.iter().copied().filter(|shard| shard.id() != chunk).collect();
     let locations = locations_of(cluster, repair, &other_shards, ReplicaFilter::NotDraining);
-    let placement = spread_evenly(&locations, best_assignment(cluster, code, &locations).0);
+    let placement = spread_evenly(&locations, best_assignment(cluster, code, &locations).placement);
     let incoming = other_shards.iter().flat_map(|shard| repair.targets(shard.id()));
     placement
         .into_iter()
@@ -258,13 +269,13 @@ pub(super) fn terms(view: ReplicaView<'_>, computation: Computation<'_>) -> Opti
     code.factors(output, inputs)?.into_iter().zip(inputs).map(term).collect()
 }
 
-/// Returns the description of a chunk's stripe for a reader. With `includes_shards`, for callers that may
+/// Returns the description of a chunk's stripe for a reader. With `StripeDetail::AllShards`, for callers that may
 /// read all files, it includes the locations of all shards.
 pub(crate) fn stripe_plan(
     cx: &Context,
     cluster: &mut Cluster,
     chunk: ChunkId,
-    includes_shards: bool,
+    detail: StripeDetail,
 ) -> Option<Box<GroupPlan>> {
     let (code, shards) = load_stripe(cx, cx.catalog.chunk(chunk)?.group?.0)?;
     let shard_index = shards.iter().position(|shard| shard.id() == chunk)? as u8;
@@ -274,7 +285,8 @@ pub(crate) fn stripe_plan(
         replicas.retain(|replica| cluster.servers.peer(replica.server).is_some());
         GroupMember { chunk: shard.sealed, replicas }
     };
-    let members = if includes_shards { shards.iter().map(describe).collect() } else { Vec::new() };
+    let members =
+        if detail == StripeDetail::AllShards { shards.iter().map(describe).collect() } else { Vec::new() };
     Some(Box::new(GroupPlan { code, place: shard_index, there: available, members }))
 }
 

@@ -88,7 +88,7 @@ impl<R: Runtime> Call<'_, R> {
         let mut status = created.map_err(|error| self.failure_for(error, &[self.file(parent)]))?;
         self.on_call_finished();
         self.runtime.on_names_changed();
-        if status.node.0 == 0 {
+        if status.node.non_zero().is_none() {
             // A response that a master remembers from before its restart lacks the node id. A new file's node
             // id equals its content id.
             status.node = status.id;
@@ -177,7 +177,7 @@ impl<R: Runtime> Call<'_, R> {
             Err(error) => return Err(self.failure_for(error, parents)),
         };
         let Some(number) = removed else { return Ok(()) };
-        if entry.0 != 0 && retention == Retention::UntilClosed {
+        if entry.non_zero().is_some() && retention == Retention::UntilClosed {
             reached!("mount.purge_waits_for_close");
             self.runtime.purge_after_close(number, &client, entry);
         }

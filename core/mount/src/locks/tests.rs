@@ -1,6 +1,7 @@
 //! Tests of the record of which owners may hold locks.
 
 use super::*;
+use crate::locks::LockDecision;
 
 const FILE: FileId = FileId(7);
 const HOLDER: FileId = FileId(100);
@@ -38,7 +39,8 @@ fn owner_is_forgotten_only_when_it_certainly_holds_nothing() {
         }
         assert_eq!(locks.on_request(FILE, 1, &request), had_locks);
         assert_eq!(locks.has(owner), had_locks || request.kind != LockKind::Free, "the response may be lost");
-        locks.on_response(FILE, &request, had_locks, is_granted);
+        let decision = if is_granted { LockDecision::Granted } else { LockDecision::Denied };
+        locks.on_response(FILE, &request, had_locks, decision);
         assert_eq!(locks.has(owner), expected, "{had_locks} {request:?} {is_granted}");
     }
 }

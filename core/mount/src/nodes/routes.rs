@@ -19,6 +19,12 @@ const WALK_TIME: Span = Span::from_ms(1_000);
 /// The most routes that are tried for one missing name. Each costs a request.
 const MAX_FORMER_ROUTES: u8 = 8;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KernelDentry {
+    StillCached,
+    Dropped,
+}
+
 /// A name that another client has removed, but through which a path walk may still arrive.
 #[derive(Clone, Debug)]
 pub(super) struct FormerName {
@@ -123,15 +129,16 @@ impl Nodes {
         let key: DentryKey = (directory, name.into());
         if let Some(dentry) = self.dentries.get(&key).filter(|dentry| dentry.number == number) {
             self.dentries.mark_broken(&key);
-            self.record_former_name(key, dentry, true);
+            self.record_former_name(key, dentry, KernelDentry::StillCached);
         }
     }
 
-    /// Notes that another client has removed a name. With `is_still_cached`, the kernel keeps using it until
+    /// Notes that another client has removed a name. With `KernelDentry::StillCached`, the kernel keeps using it until
     /// it expires.
-    pub(super) fn record_former_name(&mut self, key: DentryKey, dentry: Dentry, is_still_cached: bool) {
+    pub(super) fn record_former_name(&mut self, key: DentryKey, dentry: Dentry, dentry_state: KernelDentry) {
         let expiry = self.expiry(dentry);
-        let until = if is_still_cached { expiry } else { expiry.min(self.now + WALK_TIME) };
+        let until =
+            if dentry_state == KernelDentry::StillCached { expiry } else { expiry.min(self.now + WALK_TIME) };
         if self.now < until
             && let Some(node) = self.nodes.get_mut(&dentry.number)
         {

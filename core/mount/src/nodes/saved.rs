@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::permission_changes::PermissionChange;
 use super::routes::FormerName;
-use super::{Cached, Node, Nodes, SeenAttributes};
+use super::{Cached, KernelPages, Node, Nodes, SeenAttributes};
 use cairn_core_types::time::{Span, Time};
 
 /// An inode table in the form in which a successor receives it.
@@ -66,7 +66,14 @@ impl Nodes {
             let permission_change = PermissionChange::UNKNOWN;
             self.nodes.insert(
                 number,
-                Node { lookups, open, cached, former, permission_change, ..Node::new(known, false) },
+                Node {
+                    lookups,
+                    open,
+                    cached,
+                    former,
+                    permission_change,
+                    ..Node::new(known, KernelPages::None)
+                },
             );
         }
         for (directory, name, number) in saved.names {
@@ -93,7 +100,10 @@ impl Nodes {
     pub(super) fn adopt(&mut self, number: u64, seen: SeenAttributes) {
         if self.lacks(number) {
             let permission_change = PermissionChange::UNKNOWN;
-            self.nodes.insert(number, Node { lookups: 1, permission_change, ..Node::new(seen, true) });
+            self.nodes.insert(
+                number,
+                Node { lookups: 1, permission_change, ..Node::new(seen, KernelPages::MayExist) },
+            );
         }
     }
 }

@@ -187,7 +187,7 @@ impl WritePath {
     /// Returns whether a file can grow within its quotas, beside all that the mount has already accepted
     /// under them.
     pub(super) fn has_room(&self, inode: &Inode, growth: u64) -> bool {
-        if growth == 0 || inode.access.quota == FileId(0) {
+        if growth == 0 || inode.access.quota.non_zero().is_none() {
             return true;
         }
         let needed =
@@ -217,7 +217,7 @@ impl WritePath {
     /// Returns the room that other files under the same quota need for stalled buffers. Synchronous growth
     /// does not wait for those, so the master must admit it together with them.
     pub(super) fn blocked_growth_of_competitors(&self, inode: &Inode) -> u64 {
-        if inode.access.quota == FileId(0) {
+        if inode.access.quota.non_zero().is_none() {
             return 0;
         }
         self.competitors(inode)

@@ -79,8 +79,11 @@ pub(super) enum Step {
     ReserveRoom(u64),
     SendResize(Resize, UnixNs),
     BeginSession,
-    /// The flag says whether the owner had locks when the request was sent.
-    SetLock(Lock, bool),
+    SetLock {
+        lock: Lock,
+        /// Whether the owner had locks when the request was sent.
+        had_locks: bool,
+    },
     /// Finds out whether an unlinked file has a name left.
     CheckDeleted,
     Drain,
@@ -98,7 +101,7 @@ pub(super) enum Progress {
 
 impl Step {
     fn is_unlock(&self) -> bool {
-        matches!(self, Step::SetLock(lock, _) if lock.kind == LockKind::Free)
+        matches!(self, Step::SetLock { lock, .. } if lock.kind == LockKind::Free)
     }
 
     pub(super) fn mapped_data(&self) -> Option<(Option<u64>, Bytes)> {
@@ -121,7 +124,9 @@ impl Task {
     }
 
     pub(super) fn lock_requests(&self) -> impl Iterator<Item = &Lock> {
-        self.steps.iter().filter_map(|step| if let Step::SetLock(lock, _) = step { Some(lock) } else { None })
+        self.steps
+            .iter()
+            .filter_map(|step| if let Step::SetLock { lock, .. } = step { Some(lock) } else { None })
     }
 
     /// Returns whether all that is left of the call is an unlock that is already queued. A program may repeat
@@ -189,7 +194,7 @@ impl WritePath {
         let Target { file, handle, thread } = target;
         let writes = inode.descriptors.get(&handle).is_some_and(|descriptor| descriptor.writes);
         let flush = |inode: &mut Inode| Step::Await(inode.request_flush(thread));
-        let unlock = |owner: Owner| Step::SetLock(owner.free(), true);
+        let unlock = |owner: Owner| Step::SetLock { lock: owner.free(), had_locks: true };
         match call {
             FileCall::Write(write, data) => vec![Step::Admit(write, data)],
             FileCall::Read if inode.buffer.has_appends() => vec![Step::TryAwait(inode.request_flush(thread))],
@@ -218,7 +223,7 @@ impl WritePath {
             }
             FileCall::BeginSession => vec![Step::BeginSession],
             FileCall::Lock(lock) if lock.kind == LockKind::Free => {
-                vec![flush(inode), Step::SetLock(lock, true), Step::CheckDescriptor]
+                vec![flush(inode), Step::SetLock { lock, had_locks: true }, Step::CheckDescriptor]
             }
             FileCall::Lock(lock) | FileCall::Acquire(lock, _) => {
                 let may_release_access = self.locks.has(Owner::of(file, &lock))
@@ -227,7 +232,7 @@ impl WritePath {
                 if may_release_access || inode.expired_session.is_some() {
                     steps.push(flush(inode));
                 }
-                steps.extend([Step::CheckDescriptor, Step::SetLock(lock, false)]);
+                steps.extend([Step::CheckDescriptor, Step::SetLock { lock, had_locks: false }]);
                 steps
             }
             FileCall::Close { process } => {
@@ -361,7 +366,7 @@ impl WritePath {
             Step::SendWrite(write, data) => self.send_write(inode, task, write, data.clone())?,
             Step::SendResize(resize, modified) => self.send_resize(inode, task, *resize, *modified)?,
             Step::BeginSession => done_if(self.session_for(file).is_some()),
-            Step::SetLock(lock, had_locks) => self.send_lock(inode, task, lock, had_locks),
+            Step::SetLock { lock, had_locks } => self.send_lock(inode, task, lock, had_locks),
             Step::Drain => done_if(inode.try_drain(handle)),
         })
     }
@@ -437,7 +442,7 @@ impl WritePath {
         }
         match task.steps.front() {
             Some(Step::TryAwait(_)) => {}
-            Some(Step::SetLock(..) | Step::BeginSession) => self.reply(task, Ok(Reply::LockFailed(error))),
+            Some(Step::SetLock { .. } | Step::BeginSession) => self.reply(task, Ok(Reply::LockFailed(error))),
             _ => return Err(error),
         }
         Ok(())
@@ -469,7 +474,7 @@ impl WritePath {
     pub(super) fn on_task_response(&mut self, inode: &mut Inode, call: CallId, result: ClientResult) {
         self.complete_step(inode, call, |path, inode, task, step| {
             match step {
-                Step::SetLock(lock, had_locks) => path.on_lock_response(task, lock, had_locks, result),
+                Step::SetLock { lock, had_locks } => path.on_lock_response(task, lock, had_locks, result),
                 Step::CheckDeleted => inode.drop_if_deleted(&result),
                 _ => {
                     if let (ClientResponse::Master(MasterReply::Status(status)), Some(sent)) =

@@ -20,6 +20,12 @@ use cairn_core_types::levels;
 use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixNs;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EditData {
+    Buffered,
+    Direct,
+}
+
 /// Edits in flight, and the state in which they were sent.
 #[derive(Debug)]
 pub(super) struct SentEdits {
@@ -66,11 +72,11 @@ impl WritePath {
     pub(super) fn preamble(
         &self,
         changes: &[FileEdit],
-        is_buffered: bool,
+        data: EditData,
         session: Option<FileId>,
     ) -> Vec<FileEdit> {
         let admit = (self.level >= levels::DURABILITY).then(|| end_and_appended_bytes(changes));
-        let mut edits = vec![FileEdit::Batch { is_buffered, admit }];
+        let mut edits = vec![FileEdit::Batch { is_buffered: data == EditData::Buffered, admit }];
         edits.extend(session.map(|holder| FileEdit::Guard { holder }));
         edits
     }
@@ -160,7 +166,7 @@ impl WritePath {
     /// growth.
     fn count_growth(&mut self, inode: &Inode, sent: &SentEdits) -> u64 {
         let (end, appended) = end_and_appended_bytes(&sent.edits);
-        let growth = if inode.access.quota == FileId(0) {
+        let growth = if inode.access.quota.non_zero().is_none() {
             0
         } else {
             end.saturating_sub(sent.previous_version.1) + appended
@@ -225,7 +231,7 @@ impl WritePath {
         changes: Vec<FileEdit>,
         modified: UnixNs,
     ) -> Progress {
-        let mut edits = self.preamble(&changes, false, self.locks.guard(inode.file));
+        let mut edits = self.preamble(&changes, EditData::Direct, self.locks.guard(inode.file));
         if let FileEdit::Batch { admit: Some((end, appended)), .. } = &mut edits[0]
             && (*end > inode.stored.1 || *appended > 0)
         {
@@ -255,7 +261,7 @@ impl WritePath {
             } else {
                 path.page_copies.on_edit_failed(inode.file, &step, length);
             }
-            inode.needs_room |= inode.access.quota != FileId(0) && path.must_request_room();
+            inode.needs_room |= inode.access.quota.non_zero().is_some() && path.must_request_room();
             let response = result.inspect_err(|_| _ = path.count_growth(inode, &sent))?;
             let outcome = path.record_outcome(inode, sent, response);
             match (outcome.refusal, step) {

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::admission::StoredGrowth;
-use super::edits::{SentEdits, data_bytes};
+use super::edits::{EditData, SentEdits, data_bytes};
 use super::inode::Inode;
 use super::losses::{is_permanent, is_permanent_refusal};
 use super::{Output, REMAINDER_TIMEOUT, Requester, WritePath};
@@ -23,7 +23,7 @@ const MAX_RETRY_MS: u64 = 2_000;
 /// Each refused batch leaves its data in a pack as garbage.
 const MAX_RESEND_MS: u64 = 60_000;
 /// Older masters do not say which quota a file is under, so all limited files count as being under this one.
-const ANY_QUOTA: FileId = FileId(u64::MAX);
+const ANY_QUOTA: FileId = FileId::MAX;
 
 /// The request that an inode has in flight.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl WritePath {
         if session.is_some() {
             reached!("mount.batch_guarded_by_lock");
         }
-        let mut edits: Vec<_> = self.preamble(&data, true, session);
+        let mut edits: Vec<_> = self.preamble(&data, EditData::Buffered, session);
         let writer = inode.writer.clone();
         if inode.failure.as_ref().is_some_and(|failure| failure.needs_probe) {
             drop(data);

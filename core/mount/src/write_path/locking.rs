@@ -5,7 +5,7 @@ use alloc::vec;
 use super::calls::{Progress, Step, Task};
 use super::inode::Inode;
 use super::{FileCall, Reply, Requester, TICK_INTERVAL, WritePath};
-use crate::locks::Role;
+use crate::locks::{LockDecision, Role};
 use crate::{Locks, Owner, SavedLocks};
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
 use cairn_core_types::error::{ClientError, MasterError};
@@ -178,31 +178,34 @@ impl WritePath {
     ) {
         let file = task.target.file;
         let reply = match result {
-            Ok(_) => return self.locks.on_response(file, &lock, had_locks, true),
+            Ok(_) => return self.locks.on_response(file, &lock, had_locks, LockDecision::Granted),
             Err(ClientError::Master(MasterError::Taken { .. })) => {
-                self.locks.on_response(file, &lock, had_locks, false);
+                self.locks.on_response(file, &lock, had_locks, LockDecision::Denied);
                 // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two
                 // holders of a shared lock would deadlock upgrading it.
                 if lock.place.whole && lock.kind != LockKind::Free {
-                    task.prepend(vec![Step::SetLock(Owner::of(file, &lock).free(), true)]);
+                    task.prepend(vec![Step::SetLock {
+                        lock: Owner::of(file, &lock).free(),
+                        had_locks: true,
+                    }]);
                 }
                 Reply::Conflict
             }
             Err(ClientError::Master(MasterError::Protocol(_))) if task.waiter.is_some() => {
                 self.session.lacks_queues_until = self.now + QUEUE_RETRY_INTERVAL;
-                self.locks.on_response(file, &lock, had_locks, false);
-                return task.prepend(vec![Step::SetLock(lock, false)]);
+                self.locks.on_response(file, &lock, had_locks, LockDecision::Denied);
+                return task.prepend(vec![Step::SetLock { lock, had_locks: false }]);
             }
             // The program cannot repeat the unlock of a closed file.
             Err(error @ ClientError::Timeout(_)) if lock.kind == LockKind::Free => {
                 self.session.retry_at = self.now + TICK_INTERVAL;
-                task.prepend(vec![Step::SetLock(lock, had_locks)]);
+                task.prepend(vec![Step::SetLock { lock, had_locks }]);
                 return self.reply(task, Ok(Reply::LockFailed(error)));
             }
             Err(error) => {
                 if let ClientError::Master(MasterError::UploadGone(session)) = &error {
                     self.session.ended = Some(FileId(session.0));
-                    self.locks.on_response(file, &lock, had_locks, false);
+                    self.locks.on_response(file, &lock, had_locks, LockDecision::Denied);
                 }
                 Reply::LockFailed(error)
             }

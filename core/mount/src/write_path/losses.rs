@@ -21,6 +21,12 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::{Identity, MasterReply};
 use cairn_core_types::reached;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LossEffect {
+    BlocksIo,
+    ReportedOnly,
+}
+
 /// A loss that no `fsync` has reported and no operator has acknowledged.
 #[derive(Debug)]
 pub(super) struct LossMark {
@@ -164,24 +170,25 @@ impl WritePath {
             self.renew_locks();
         }
         let blocks_io = !is_expiry_error(&cause);
-        self.record_loss(inode, cause, unsent, blocks_io);
+        let effect = if blocks_io { LossEffect::BlocksIo } else { LossEffect::ReportedOnly };
+        self.record_loss(inode, cause, unsent, effect);
     }
 
     pub(super) fn lose_attributes(&mut self, inode: &mut Inode, cause: ClientError) {
         let attributes = core::mem::take(&mut inode.attributes).describe();
         inode.on_buffer_shrunk();
         let unsent = inode.describe(Vec::new(), attributes);
-        self.record_loss(inode, cause, unsent, false);
+        self.record_loss(inode, cause, unsent, LossEffect::ReportedOnly);
     }
 
     /// Saves pages that the kernel writes back through a descriptor that has failed.
     pub(super) fn lose_mapped_pages(&mut self, inode: &mut Inode, offset: Option<u64>, data: Bytes) {
         let cause = MasterError::Taken { path: "the descriptor of a mapping".into(), term: 0 };
         let unsent = inode.describe(vec![(offset, data)], None);
-        self.record_loss(inode, cause.into(), unsent, false);
+        self.record_loss(inode, cause.into(), unsent, LossEffect::ReportedOnly);
     }
 
-    fn record_loss(&mut self, inode: &mut Inode, cause: ClientError, unsent: Unsent, blocks_io: bool) {
+    fn record_loss(&mut self, inode: &mut Inode, cause: ClientError, unsent: Unsent, effect: LossEffect) {
         inode.invalidate_descriptors();
         inode.was_demoted = cause.reason() == Some(Reason::ReadOnlySnapshot);
         let mut is_reported = false;
@@ -194,7 +201,8 @@ impl WritePath {
             return;
         }
         if !is_reported {
-            inode.loss.get_or_insert(LossMark { blocks_io }).blocks_io |= blocks_io;
+            inode.loss.get_or_insert(LossMark { blocks_io: effect == LossEffect::BlocksIo }).blocks_io |=
+                effect == LossEffect::BlocksIo;
         }
         reached!("mount.unsent_data_rescued");
         self.lost.push(LostFile { file: inode.file, cause, unsent });

@@ -136,10 +136,12 @@ impl PageCopies {
                 let mut later = copies.changes.iter().rev().take_while(|(at, _)| *at > began);
                 began > copies.complete_since && !later.any(|(_, blocks)| blocks.contains(&block))
             });
-            match is_current {
-                _ if part.len() < BLOCK => {}
-                true => self.insert(file, block, bytes),
-                false => self.discard(file, block..block + 1),
+            if part.len() >= BLOCK {
+                if is_current {
+                    self.insert(file, block, bytes);
+                } else {
+                    self.discard(file, block..block + 1);
+                }
             }
         }
     }

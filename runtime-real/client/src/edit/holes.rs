@@ -11,13 +11,20 @@ use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::ExtentPlan;
 
-use super::{File, MAX_RETRIES, PIECE_BYTES};
+use super::{File, MAX_RETRIES, PIECE_BYTES, ReadAttempt};
 use crate::{FileReader, Result};
 
 /// The maximum number of zero ranges remembered.
 const MAX_ZERO_RANGES: usize = 256;
 /// The size of the first read. Data that is not a hole usually shows that in its first bytes.
 const FIRST_PROBE_BYTES: u64 = 4_096;
+
+/// What happens to the part of a hole that lies beyond the end of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PastEnd {
+    Extend,
+    Clip,
+}
 
 /// Ranges of chunks that are known to be zeros, as start and end offsets. They never change.
 #[derive(Debug, Default)]
@@ -31,22 +38,22 @@ impl File {
     /// Replaces a range with a hole, which reads as zeros, and frees its data. The file keeps its length. The
     /// change is immediately visible to all clients. Requires feature level 7.
     pub async fn punch_hole(&self, offset: u64, length: u64) -> Result<()> {
-        self.make_hole(offset, length, false).await
+        self.make_hole(offset, length, PastEnd::Clip).await
     }
 
     /// Like [`File::punch_hole`], but extends the file if the range reaches beyond its end.
     pub async fn zero_range(&self, offset: u64, length: u64) -> Result<()> {
-        self.make_hole(offset, length, true).await
+        self.make_hole(offset, length, PastEnd::Extend).await
     }
 
-    async fn make_hole(&self, offset: u64, length: u64, may_extend: bool) -> Result<()> {
+    async fn make_hole(&self, offset: u64, length: u64, past_end: PastEnd) -> Result<()> {
         self.cluster.require_level_7("hole punching").await?;
         // Flush first, so that earlier writes do not fill the hole again.
         let _guard = self.flush_and_lock().await?;
         let (_, stored_length) = self.fetch_version().await?;
         let end = match offset.checked_add(length) {
             _ if length == 0 => return Ok(()),
-            end if !may_extend => end.unwrap_or(u64::MAX).min(stored_length),
+            end if past_end == PastEnd::Clip => end.unwrap_or(u64::MAX).min(stored_length),
             Some(end) => end,
             None => {
                 let text = format!("{length} bytes at offset {offset} exceed the maximum file size");
@@ -114,7 +121,7 @@ impl File {
     }
 
     async fn seek_stored(&self, offset: u64, is_hole: bool) -> Result<Option<u64>> {
-        let reader = self.reader(true).await?;
+        let reader = self.reader(ReadAttempt::Retry).await?;
         let mut at = offset;
         while at < reader.len() {
             let extents = reader.extents_from(at).await?;

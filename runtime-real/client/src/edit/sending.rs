@@ -4,7 +4,7 @@ use cairn_core_client::{Caller, ClientRequest, ClientResponse, FileEdit};
 use cairn_core_types::error::{ClientError, MasterError};
 use tokio::sync::MutexGuard;
 
-use super::{File, State};
+use super::{BufferChange, File, State};
 use crate::{Boxed, Result};
 
 impl State {
@@ -46,7 +46,7 @@ impl File {
             let has_fixed_offsets = !has_appends(&edits);
             let on_stored = |state: &mut State| {
                 due = due.saturating_sub(state.write_buffer.stored());
-                state.update_unsent(false);
+                state.update_unsent(BufferChange::Removed);
             };
             let mut sent = self.change(edits, on_stored).await.map(drop);
             // Another client has truncated the file. A rejected batch can be resent, unless it has appends,

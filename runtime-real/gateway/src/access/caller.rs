@@ -18,6 +18,12 @@ use crate::names::MAX_KEY;
 use crate::permissions::{READ, WRITE};
 use crate::store::Store;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Acting {
+    AsOwner,
+    AsCaller,
+}
+
 /// The authenticated sender of a request, before any action has been permitted.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
@@ -197,17 +203,23 @@ impl Caller {
         bucket: &Arc<Bucket>,
         target: Target<'_>,
     ) -> S3Result<User> {
-        let user = |identity, is_as_owner| {
+        let user = |identity, acting: Acting| {
             let requester = self.requester.clone();
             let bucket = bucket.clone();
-            let grant = Grant { requester, action, name: name.to_owned(), bucket, is_as_owner };
+            let grant = Grant {
+                requester,
+                action,
+                name: name.to_owned(),
+                bucket,
+                is_as_owner: acting == Acting::AsOwner,
+            };
             User::new(&self.store, identity, Some(grant))
         };
         match decide(&self.requester, &action, Some(name), Some(bucket), target) {
             Verdict::Refuse(refusal) => return Err(refusal.into()),
-            Verdict::AsCaller => return Ok(user(self.identity(), false)),
+            Verdict::AsCaller => return Ok(user(self.identity(), Acting::AsCaller)),
             Verdict::AsCallerOrOwner => {
-                let caller = user(self.identity(), false);
+                let caller = user(self.identity(), Acting::AsCaller);
                 if caller.name == bucket.status.owner
                     || self.has_own_access(&caller, action, name, target).await
                 {
@@ -224,7 +236,7 @@ impl Caller {
         };
         let revoked =
             || s3_error!(AccessDenied, "the bucket policy grants nothing, because the owner was revoked");
-        Ok(user(owner.ok_or_else(revoked)?, true))
+        Ok(user(owner.ok_or_else(revoked)?, Acting::AsOwner))
     }
 
     /// Whether the caller's own permissions inside the bucket suffice. Other errors are left to the request.

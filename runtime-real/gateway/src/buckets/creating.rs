@@ -12,7 +12,7 @@ use crate::errors::{bucket_exists, s3_error_for};
 use crate::http::xml::Normalized;
 use crate::permissions::bucket_mode_for;
 use crate::responses::{ApiResult, respond};
-use crate::store::Store;
+use crate::store::{PurgeScope, Store};
 
 /// Returns the tags in the body of `CreateBucket`, which `s3s` does not know.
 fn initial_tags(request: &Extensions) -> S3Result<Vec<(String, String)>> {
@@ -55,7 +55,7 @@ pub(crate) async fn create(
         let directory = user.bucket(&req.input.bucket).await?.node;
         if let Err(error) = store.buckets.update(directory, |documents| documents.tags = tags.clone()).await {
             // A retry would otherwise find the bucket, and leave it without tags.
-            user.discard(&bucket, false).await;
+            user.discard(&bucket, PurgeScope::Entry).await;
             return Err(error);
         }
     }

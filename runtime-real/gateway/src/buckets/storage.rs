@@ -20,7 +20,7 @@ use crate::keys::check_root_only;
 use crate::lifecycle::rules::Rules;
 use crate::lifecycle::{DAY_MS, Passes, report_passes};
 use crate::metadata::is_default;
-use crate::store::{ATTEMPTS, entries, make_internal_directory, purge};
+use crate::store::{ATTEMPTS, PurgeScope, entries, make_internal_directory, purge};
 use crate::uploads::parts::now_ms;
 
 /// The name of the settings directory in the gateway's internal directory.
@@ -236,7 +236,7 @@ impl Buckets {
         file.close().await?;
         let published = self.cluster.publish(temporary, path, replaces, text).await;
         if published.is_err() {
-            let _ = purge(&self.cluster, temporary, false).await;
+            let _ = purge(&self.cluster, temporary, PurgeScope::Entry).await;
         }
         published.map(drop)
     }

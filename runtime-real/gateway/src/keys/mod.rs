@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::scope::Scope;
 use crate::ids::random_string;
 use crate::names::Root;
-use crate::store::{entries, purge};
+use crate::store::{PurgeScope, entries, purge};
 use crate::ttl_cache::TtlCache;
 use crate::uploads::parts::now_ms;
 use storage::StoredKey;
@@ -184,7 +184,7 @@ impl Keys {
         for status in entries(&self.cluster, &self.scoped_directory()).await? {
             let scope = self.read(&status.path).await?.and_then(|found| found.scope);
             if scope.is_some_and(|scope| scope.has_expired(now_ms().saturating_sub(EXPIRED_KEY_TTL_MS))) {
-                purge(&self.cluster, &self.scoped_path(&status.path), false).await?;
+                purge(&self.cluster, &self.scoped_path(&status.path), PurgeScope::Entry).await?;
             }
         }
         Ok(())
@@ -232,7 +232,7 @@ impl Keys {
     /// Revokes a key. Gateways may accept it from their caches for a few more seconds.
     pub async fn revoke(&self, id: &str) -> cairn_client::Result<()> {
         for path in [self.path(id), self.scoped_path(id)] {
-            if is_id(id) && purge(&self.cluster, &path, false).await? {
+            if is_id(id) && purge(&self.cluster, &path, PurgeScope::Entry).await? {
                 return Ok(());
             }
         }

@@ -17,7 +17,7 @@ use super::{AccessKey, Keys, invalid, is_id};
 use crate::access::scope::Scope;
 use crate::buckets;
 use crate::errors::{if_exists, is_missing};
-use crate::store::{make_internal_directory, purge};
+use crate::store::{PurgeScope, make_internal_directory, purge};
 
 /// The maximum number of attempts to read a key that is being rewritten.
 const ATTEMPTS: usize = 8;
@@ -276,7 +276,7 @@ impl Keys {
                 let is_leftover =
                     TEMP_SUFFIXES.iter().any(|suffix| name.strip_suffix(suffix).is_some_and(is_id));
                 if is_leftover {
-                    purge(&self.cluster, &self.path(name), false).await?;
+                    purge(&self.cluster, &self.path(name), PurgeScope::Entry).await?;
                 } else if is_id(name)
                     && let Some((key, old)) = self.read_unscoped(name).await?
                     && old.length > 0
@@ -296,7 +296,7 @@ impl Keys {
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.
         while if_exists(self.cluster.restore(&path, None, Some(old_copy.clone())).await)?.is_some() {
             let is_old_key = self.cluster.stat(&old_copy).await?.id == old.id;
-            purge(&self.cluster, &old_copy, false).await?;
+            purge(&self.cluster, &old_copy, PurgeScope::Entry).await?;
             if is_old_key {
                 break;
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileStatus, MasterError};
+use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
 use super::progress::Pass;
@@ -13,7 +14,7 @@ use crate::errors::s3_error_for;
 use crate::metadata::ObjectMetadata;
 use crate::objects::listing::{Directories, ListQuery, Listed, list};
 use crate::responses::bytes;
-use crate::store::{entries, parent, purge};
+use crate::store::{PurgeScope, entries, parent, purge};
 
 /// The number of objects examined between two saves of the cursor.
 const BATCH: usize = 4_000;
@@ -24,7 +25,7 @@ struct WithoutLinks<'a>(&'a User);
 
 #[async_trait]
 impl Directories for WithoutLinks<'_> {
-    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>> {
         self.0.read_directory(directory, after).await
     }
 
@@ -157,7 +158,7 @@ impl<'a> Scan<'a> {
 
     pub(super) async fn abort_uploads(&self, now_ms: u64, pass: &mut Pass) -> cairn_client::Result<()> {
         for found in self.due_uploads(now_ms).await? {
-            pass.aborted += u64::from(purge(&self.owner.gateway, &found.path, true).await?);
+            pass.aborted += u64::from(purge(&self.owner.gateway, &found.path, PurgeScope::Tree).await?);
         }
         Ok(())
     }

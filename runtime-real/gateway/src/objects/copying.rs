@@ -18,7 +18,7 @@ use crate::names::ObjectPath;
 use crate::objects::directories::USUAL_MODE;
 use crate::permissions::{NewMode, marker_mode};
 use crate::responses::{ApiResult, bytes, headers, respond};
-use crate::store::{ATTEMPTS, Store, set_mode, touch};
+use crate::store::{ATTEMPTS, PurgeScope, Store, set_mode, touch};
 
 impl User {
     /// Copies a file that this user can read into the private directory of `recipient`, who then owns the
@@ -40,7 +40,10 @@ impl User {
         };
         if let Err(error) = transfer.await {
             let root = self.to_root();
-            tokio::join!(root.discard(&path, false), root.discard(&destination_path, false));
+            tokio::join!(
+                root.discard(&path, PurgeScope::Entry),
+                root.discard(&destination_path, PurgeScope::Entry)
+            );
             return Err(to_s3_error(error));
         }
         Ok((destination_path, copied))
@@ -178,7 +181,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
             let (path, copied) = reader.copy_for(&user, &status.path, mode.bits()).await?;
             // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
-                user.discard(&path, false).await;
+                user.discard(&path, PurgeScope::Entry).await;
                 continue;
             }
             user.publish(&path, &to, &conditions, &metadata, mode).await?

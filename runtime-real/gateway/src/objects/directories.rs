@@ -23,6 +23,18 @@ const DIRECTORY_MODE: u16 = CreationMode::encode(0o777, 0o022);
 /// The mode with which earlier releases created directories.
 pub(crate) const USUAL_MODE: u16 = 0o755;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DirectoryRemoval {
+    ToTrash,
+    Permanent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DirectoryLifetime {
+    UntilEmpty,
+    Permanent,
+}
+
 /// Returns a hash of `id`, and of the name and the permissions of the directory at `path`.
 fn fingerprint_of(id: u64, path: &str, directory: &FileStatus) -> String {
     let FileStatus { owner, group, mode, acl, default_acl, .. } = directory;
@@ -45,9 +57,10 @@ fn fingerprinted(
     metadata: ObjectMetadata,
     path: &str,
     directory: &FileStatus,
-    is_removable: bool,
+    lifetime: DirectoryLifetime,
 ) -> ObjectMetadata {
-    let fingerprint = |id| is_removable.then(|| fingerprint_of(id, path, directory));
+    let fingerprint =
+        |id| (lifetime == DirectoryLifetime::UntilEmpty).then(|| fingerprint_of(id, path, directory));
     ObjectMetadata {
         fingerprint: Some(fingerprint(directory.node.0).unwrap_or_default()),
         portable_fingerprint: fingerprint(0),
@@ -82,7 +95,12 @@ impl User {
                 if directory != path || mode == DIRECTORY_MODE {
                     status = self.admit_owner(status, READ | WRITE | SEARCH).await?;
                 }
-                let metadata = fingerprinted(ObjectMetadata::of(&status), directory, &status, true);
+                let metadata = fingerprinted(
+                    ObjectMetadata::of(&status),
+                    directory,
+                    &status,
+                    DirectoryLifetime::UntilEmpty,
+                );
                 self.cluster.publish(directory, directory, Replaces::File(status.id), metadata.text()).await
             };
             match creation.await {
@@ -153,7 +171,9 @@ impl User {
             }
             let requested_mode = new_mode.or(old.requested_mode);
             let marker = ObjectMetadata { marker: true, requested_mode, ..metadata.clone() };
-            let text = fingerprinted(marker, path, &directory, is_removable).checked_text()?;
+            let lifetime =
+                if is_removable { DirectoryLifetime::UntilEmpty } else { DirectoryLifetime::Permanent };
+            let text = fingerprinted(marker, path, &directory, lifetime).checked_text()?;
             let marked = async {
                 let status = self.cluster.publish(path, path, Replaces::File(directory.id), text).await?;
                 if old.marker { touch(&self.cluster, &status).await } else { Ok(status) }
@@ -173,7 +193,9 @@ impl User {
         let old = ObjectMetadata::of(directory);
         let is_removable = is_as_created(path, directory, &old);
         let unmarked = ObjectMetadata { requested_mode: old.requested_mode, ..ObjectMetadata::default() };
-        let unmarked_metadata = fingerprinted(unmarked, path, directory, is_removable).text();
+        let lifetime =
+            if is_removable { DirectoryLifetime::UntilEmpty } else { DirectoryLifetime::Permanent };
+        let unmarked_metadata = fingerprinted(unmarked, path, directory, lifetime).text();
         let root = if self.owns(directory) { None } else { self.overriding(path).await };
         let user = root.as_ref().unwrap_or(self);
         let result = user.cluster.publish(path, path, Replaces::File(directory.id), unmarked_metadata).await;
@@ -196,7 +218,7 @@ impl User {
                 break;
             }
             // This fails, as it should, if another client has just stored an object there.
-            if self.remove_directory(path, false).await.is_err() {
+            if self.remove_directory(path, DirectoryRemoval::Permanent).await.is_err() {
                 break;
             }
             path = parent(path);
@@ -204,15 +226,19 @@ impl User {
     }
 
     /// Removes an empty directory, and puts it into the trash if it is to be restorable.
-    pub(super) async fn remove_directory(&self, path: &str, is_restorable: bool) -> cairn_client::Result<()> {
+    pub(super) async fn remove_directory(
+        &self,
+        path: &str,
+        removal: DirectoryRemoval,
+    ) -> cairn_client::Result<()> {
         if self.cluster.feature_level().await? >= levels::POSIX_FILES {
-            let keep_ms = if is_restorable { None } else { Some(0) };
+            let keep_ms = if removal == DirectoryRemoval::ToTrash { None } else { Some(0) };
             self.cluster
                 .master(MasterRequest::Unlink { path: path.to_owned(), directory: true, keep_ms })
                 .await?;
         } else {
             let entry = self.cluster.delete(path, false).await?;
-            if !is_restorable {
+            if removal == DirectoryRemoval::Permanent {
                 let _ = self.cluster.purge_trash(&[entry]).await;
             }
         }
@@ -254,7 +280,8 @@ mod tests {
     #[test]
     fn only_an_unchanged_directory_of_the_gateway_is_removable() {
         let original = FileStatus { directory: true, mode: 0o2755, ..crate::tests::status() };
-        let metadata = fingerprinted(ObjectMetadata::default(), "/b/a", &original, true);
+        let metadata =
+            fingerprinted(ObjectMetadata::default(), "/b/a", &original, DirectoryLifetime::UntilEmpty);
         assert!(
             is_as_created("/b/a", &original, &metadata) && is_as_created("/renamed/a", &original, &metadata)
         );
@@ -276,6 +303,10 @@ mod tests {
             !is_as_created("/b/a", &plain, &ObjectMetadata::default())
                 && is_as_created("/b/a", &plain, &old_marker)
         );
-        assert!(!is_as_created("/b/a", &plain, &fingerprinted(old_marker, "/b/a", &plain, false)));
+        assert!(!is_as_created(
+            "/b/a",
+            &plain,
+            &fingerprinted(old_marker, "/b/a", &plain, DirectoryLifetime::Permanent)
+        ));
     }
 }

@@ -2,6 +2,7 @@
 //! block a key or the deletion of a bucket. Directories go to the trash one at a time, and the master refuses
 //! each if another client has put something into it.
 
+use crate::objects::directories::DirectoryRemoval;
 use cairn_client::{ClientError, FileStatus, Listing, MasterError};
 use cairn_core_types::error::Reason;
 use futures_util::{StreamExt as _, stream};
@@ -165,12 +166,12 @@ impl User {
 
     /// Moves an empty directory to the trash. The bucket's owner can do that in other users' directories too.
     async fn trash_directory(&self, path: &str) -> cairn_client::Result<()> {
-        let removed = self.remove_directory(path, true).await;
+        let removed = self.remove_directory(path, DirectoryRemoval::ToTrash).await;
         if removed.as_ref().is_err_and(is_denied)
             && path != self.root.bucket_of(path)
             && let Some(root) = self.overriding(parent(path)).await
         {
-            return root.remove_directory(path, true).await;
+            return root.remove_directory(path, DirectoryRemoval::ToTrash).await;
         }
         removed
     }

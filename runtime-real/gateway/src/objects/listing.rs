@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus};
+use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
 use crate::metadata::ObjectMetadata;
@@ -19,9 +20,9 @@ pub(crate) const MAX_KEYS_SCANNED: usize = 50_000;
 /// The directory reads that a listing needs.
 #[async_trait]
 pub(crate) trait Directories: Sync {
-    /// Returns the entries that follow `after` in name order, and whether there are more. A missing directory
+    /// Returns the entries that follow `after` in name order. A missing directory
     /// has no entries, and a file lists itself.
-    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)>;
+    async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>>;
 
     /// Returns the status of a path, or `None` if it does not exist.
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>>;
@@ -203,7 +204,8 @@ impl Walk<'_> {
                     continue;
                 }
                 let (directory, after) = (level.key.clone(), level.last.clone());
-                let (entries, more) = self.directories.page(&self.path(&directory), after.as_deref()).await?;
+                let EntryPage { entries, more } =
+                    self.directories.page(&self.path(&directory), after.as_deref()).await?;
                 let Some(level) = self.levels.last_mut() else { continue };
                 level.is_exhausted = !more || entries.is_empty();
                 level.last = entries.last().map(|entry| entry.path.clone()).or(after);
@@ -279,9 +281,12 @@ mod tests {
 
     #[async_trait]
     impl Directories for Bucket {
-        async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<(Vec<FileStatus>, bool)> {
+        async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>> {
             if self.files.contains(directory) {
-                return Ok((vec![status(directory.rsplit('/').next().unwrap(), false)], false));
+                return Ok(EntryPage {
+                    entries: vec![status(directory.rsplit('/').next().unwrap(), false)],
+                    more: false,
+                });
             }
             let inside = format!("{directory}/");
             let name = |path: &String| {
@@ -293,7 +298,7 @@ mod tests {
                 files.chain(self.directories.iter().filter_map(name).map(|name| (name, true))).collect();
             let mut later = all.into_iter().filter(|(name, _)| after.is_none_or(|after| &**name > after));
             let page = later.by_ref().take(self.page).map(|(name, is_directory)| status(&name, is_directory));
-            Ok((page.collect(), later.next().is_some()))
+            Ok(EntryPage { entries: page.collect(), more: later.next().is_some() })
         }
 
         async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>> {

@@ -14,7 +14,7 @@ use crate::errors::{is_outage, s3_error_for};
 use crate::metadata::ObjectMetadata;
 use crate::names::ObjectPath;
 use crate::permissions::NewMode;
-use crate::store::{ATTEMPTS, parent, set_mode};
+use crate::store::{ATTEMPTS, PurgeScope, parent, set_mode};
 
 /// What an attempt without preconditions may replace.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -77,7 +77,7 @@ impl User {
             Err(error) => Err(error),
         };
         if published.is_err() {
-            self.discard(from, false).await;
+            self.discard(from, PurgeScope::Entry).await;
         }
         published
     }

@@ -16,11 +16,11 @@ use crate::checksums::{DeclaredChecksums, fields, set_checksum};
 use crate::conditions::Conditions;
 use crate::http::access_log::Location;
 use crate::http::forms::{Form, Posted};
-use crate::metadata::{self, Headers, ObjectMetadata, etag};
+use crate::metadata::{Headers, ObjectMetadata, etag};
 use crate::names::ObjectPath;
 use crate::permissions::NewMode;
 use crate::responses::{ApiResult, Encoding, headers};
-use crate::store::Store;
+use crate::store::{PurgeScope, Store};
 use crate::uploads;
 
 pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiResult<PutObjectOutput> {
@@ -105,7 +105,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
         PutObjectOutput { e_tag: Some(etag(&status, &metadata)), expiration, ..PutObjectOutput::default() };
     if !metadata.checksum.value.is_empty() {
         set_checksum!(metadata.checksum, output);
-        output.checksum_type = Some(metadata::checksum_type(true));
+        output.checksum_type = Some(s3s::dto::ChecksumType::from_static(s3s::dto::ChecksumType::FULL_OBJECT));
     }
     let mut response = S3Response::new(output);
     if let Some(location) = location {
@@ -138,7 +138,7 @@ impl User {
         if !object.is_directory {
             return self.publish(&stored.path, object, conditions, metadata, NewMode::of(mode)).await;
         }
-        self.discard(&stored.path, false).await;
+        self.discard(&stored.path, PurgeScope::Entry).await;
         self.mark(object, metadata.clone(), mode).await
     }
 }

@@ -21,7 +21,7 @@ use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::metadata::{Joined, ObjectMetadata, Upload};
 use crate::objects::publishing::{Expect, NewObject};
 use crate::permissions::NewMode;
-use crate::store::ATTEMPTS;
+use crate::store::{ATTEMPTS, PurgeScope};
 
 /// The minimum size of every part but the last.
 const MIN_PART_BYTES: u64 = 5 * 1024 * 1024;
@@ -93,7 +93,7 @@ impl User {
             let current = self.load_upload(id, bucket, key).await?;
             if current.is_completed {
                 // A concurrent request completed the upload first, so this file is not needed.
-                self.discard(&joined_path(&current.path, &metadata.etag), false).await;
+                self.discard(&joined_path(&current.path, &metadata.etag), PurgeScope::Entry).await;
                 continue;
             }
             if current.upload.joined.as_ref().is_none_or(|joined| joined.file != file.0) {
@@ -129,9 +129,9 @@ impl User {
     async fn retire(&self, state: UploadState, metadata: &ObjectMetadata, file: FileId) {
         // An earlier release would mistake the record of its upload for an upload in progress.
         if state.is_legacy {
-            return self.discard(&state.path, true).await;
+            return self.discard(&state.path, PurgeScope::Tree).await;
         }
-        self.discard(&state.parts(), true).await;
+        self.discard(&state.parts(), PurgeScope::Tree).await;
         let completed = Some(Upload { joined: Some(Joined { file: file.0, at: now_ms() }), ..state.upload });
         let text = ObjectMetadata { completed, ..metadata.clone() }.text();
         let _ = self.cluster.publish(&state.path, record_path(&state.path), Replaces::Nothing, text).await;

@@ -16,7 +16,7 @@ use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids::{self, LENGTH, is_name};
 use crate::metadata::{ObjectMetadata, Upload};
 use crate::responses::PAGE;
-use crate::store::{Stored, parent, purge, staging_error};
+use crate::store::{PurgeScope, Stored, parent, purge, staging_error};
 
 /// The highest valid part number.
 const MAX_PARTS: i32 = 10_000;
@@ -136,7 +136,7 @@ impl User {
             self.change.proceed(object_path).await
         };
         if let Err(error) = prepared.await {
-            self.discard(&path, true).await;
+            self.discard(&path, PurgeScope::Tree).await;
             return Err(error);
         }
         Ok(id)
@@ -294,7 +294,7 @@ impl User {
             })
         };
         if let Err(error) = published.await {
-            self.discard(&path, false).await;
+            self.discard(&path, PurgeScope::Entry).await;
             return Err(error);
         }
         Ok(metadata)
@@ -303,8 +303,9 @@ impl User {
     /// Aborts an upload and deletes its parts.
     pub(crate) async fn abort(&self, id: &str, bucket: &str, key: &str) -> S3Result<()> {
         let state = self.upload(id, bucket, key).await?;
-        let existed =
-            purge(&self.cluster, &state.path, true).await.map_err(|error| s3_error_for(error, ""))?;
+        let existed = purge(&self.cluster, &state.path, PurgeScope::Tree)
+            .await
+            .map_err(|error| s3_error_for(error, ""))?;
         if existed { Ok(()) } else { Err(no_such_upload()) }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 
+use crate::fuse::attributes::SetattrKind;
 use cairn_client::{ClientError, MasterError, MasterRequest, account};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::write_path::AttributeChanges;
@@ -19,6 +20,13 @@ use crate::locked;
 
 /// How many times to try an ACL that other clients keep changing.
 const MAX_ATTEMPTS: u32 = 10;
+
+/// The kernel's request to clear the set-group-ID bit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SetGroupId {
+    Drop,
+    Keep,
+}
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum AclKind {
@@ -93,15 +101,14 @@ impl FileSystem {
         move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
     }
 
-    /// Sets an ACL, or removes it if the value is empty. `drops_set_group_id` is the kernel's request to
-    /// clear that bit.
+    /// Sets an ACL, or removes it if the value is empty.
     pub(super) async fn change_acl(
         &self,
         context: &RequestContext,
         number: INodeNo,
         kind: AclKind,
         value: &[u8],
-        drops_set_group_id: bool,
+        set_group_id: SetGroupId,
     ) -> Result<()> {
         if is_in_snapshot(self.file(number)) {
             return Err(Errno::EROFS);
@@ -116,8 +123,8 @@ impl FileSystem {
         let is_kernel_outdated = locked(&self.nodes).has_unreported_permissions(number.0);
         let mode = known.mode;
         let affects_set_group_id = kind == AclKind::Access && acl.is_some() && mode & SET_GROUP_ID != 0;
-        let drops_set_group_id =
-            drops_set_group_id || affects_set_group_id && self.overlay_clears_set_group_id(context, &known);
+        let drops_set_group_id = set_group_id == SetGroupId::Drop
+            || affects_set_group_id && self.overlay_clears_set_group_id(context, &known);
         // Without the kernel's decision, the master goes by the caller's own groups.
         let mut changes = SetAttr::default();
         if affects_set_group_id && self.kernel_features().flags_acls && !drops_set_group_id {
@@ -127,7 +134,8 @@ impl FileSystem {
         if affects_set_group_id && drops_set_group_id {
             let cleared =
                 AttributeChanges { mode: Some(mode & !SET_GROUP_ID), ..AttributeChanges::default() };
-            acting_as(owner.clone(), self.set_attributes(context, number, cleared, false)).await?;
+            acting_as(owner.clone(), self.set_attributes(context, number, cleared, SetattrKind::Explicit))
+                .await?;
         }
         acting_as(owner, self.set_acl(context, number, kind, acl)).await?;
         if is_kernel_outdated || self.known(number.0).is_some_and(|known| known.mode != mode) {
@@ -169,7 +177,7 @@ impl FileSystem {
                     AttributeChanges { mode: Some(acl.apply_to(mode)), ..AttributeChanges::default() };
                 if self.try_defer(context, number, &requested).await.is_none() {
                     self.settle_attributes(context, number).await?;
-                    self.set_attributes(context, number, requested, false).await?;
+                    self.set_attributes(context, number, requested, SetattrKind::Explicit).await?;
                 }
             }
             _ => self.store_acl(context, number, kind, acl).await?,

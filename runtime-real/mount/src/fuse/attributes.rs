@@ -23,6 +23,13 @@ use super::set_id::{counts_as_write, keeps_set_id, may_be_copy_up};
 use super::system_calls::SystemCall;
 use crate::locked;
 
+/// A touch sets the times to the present, which needs only write permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SetattrKind {
+    Touch,
+    Explicit,
+}
+
 impl FileSystem {
     /// Records a status from the master. Returns the latest known attributes.
     pub(super) async fn record_status(&self, number: u64, status: &FileStatus) -> SeenAttributes {
@@ -121,7 +128,8 @@ impl FileSystem {
         {
             let cleared = AttributeChanges { mode: Some(mode), ..AttributeChanges::default() };
             let cluster = self.cluster_for_clearing(context, number, &seen, changes).await?;
-            seen = acting_as(cluster, self.set_attributes(context, number, cleared, false)).await?;
+            seen = acting_as(cluster, self.set_attributes(context, number, cleared, SetattrKind::Explicit))
+                .await?;
         }
         if capability.is_some() {
             self.set_xattr(context, number, Xattr::CAPABILITY.as_ref(), capability, None).await?;
@@ -249,7 +257,7 @@ impl FileSystem {
         context: &RequestContext,
         number: INodeNo,
         requested: AttributeChanges,
-        is_touch: bool,
+        kind: SetattrKind,
     ) -> Result<SeenAttributes> {
         if self.may_revoke_access(number, &requested) {
             self.hold_open_files(context, number).await?;
@@ -266,7 +274,7 @@ impl FileSystem {
         let file = self.file(number);
         let mut result = self.status(context, requested.request(file)).await?;
         let is_denied = matches!(result, Err(ClientError::Master(MasterError::PermissionDenied { .. })));
-        if is_denied && is_touch && self.masters.support_file_numbers() {
+        if is_denied && kind == SetattrKind::Touch && self.masters.support_file_numbers() {
             // `touch` only needs write permission, in which case the master's clock is used.
             self.confirm_right(context, number, Right::Touch).await?;
             let request = MasterRequest::SetAttributes {

@@ -19,8 +19,8 @@ use fuser::{
 };
 
 use super::KernelFeatures;
-use super::acls::AclKind;
-use super::directories::Listed;
+use super::acls::{AclKind, SetGroupId};
+use super::directories::{Listed, ReaddirMode};
 use super::dispatch::Served;
 use super::errno::{self, errno_of};
 use super::locking::kind_of;
@@ -400,7 +400,10 @@ impl AsyncFilesystem for Served {
         self.detect_overlay_by_xattr(name).await;
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            return self.as_caller(context, self.change_acl(context, number, kind, value, kill_sgid)).await;
+            let set_group_id = if kill_sgid { SetGroupId::Drop } else { SetGroupId::Keep };
+            return self
+                .as_caller(context, self.change_acl(context, number, kind, value, set_group_id))
+                .await;
         }
         let exists = if flags.contains(XattrFlags::XATTR_CREATE) {
             Some(false)
@@ -438,7 +441,9 @@ impl AsyncFilesystem for Served {
         }
         self.adopt(context, number).await?;
         if let Some(kind) = AclKind::of(name) {
-            return self.as_caller(context, self.change_acl(context, number, kind, &[], false)).await;
+            return self
+                .as_caller(context, self.change_acl(context, number, kind, &[], SetGroupId::Keep))
+                .await;
         }
         self.as_caller(context, self.change_xattr(context, number, name, None, Some(true))).await
     }
@@ -515,7 +520,7 @@ impl AsyncFilesystem for Served {
             let shown = locked(&self.nodes).visible_inode_number(number, &known);
             builder.add(offset, name, INodeNo(shown), errno::file_type(&known)).is_ok()
         };
-        self.list(context, number, handle, offset, false, add).await?;
+        self.list(context, number, handle, offset, ReaddirMode::Plain, add).await?;
         Ok(builder.build())
     }
 
@@ -530,7 +535,7 @@ impl AsyncFilesystem for Served {
         let add = |Listed { offset, name, number, known, is_old }: Listed<'_>| {
             builder.add(offset, name, &self.entry(Entry { number, known, is_old })).is_ok()
         };
-        self.list(context, number, handle, offset, true, add).await?;
+        self.list(context, number, handle, offset, ReaddirMode::Plus, add).await?;
         Ok(builder.build())
     }
 

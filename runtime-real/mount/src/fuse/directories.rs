@@ -26,6 +26,12 @@ const FIRST_READ_TIME: Duration = Duration::from_millis(10);
 
 pub(super) type Directory = Arc<tokio::sync::Mutex<OpenDirectory>>;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReaddirMode {
+    Plus,
+    Plain,
+}
+
 #[derive(Default)]
 pub(super) struct OpenDirectory {
     pub(super) listing: Listing,
@@ -224,14 +230,14 @@ impl FileSystem {
     }
 
     /// Calls `add` with each entry from `offset` onwards, until it reports that the buffer is full. The first
-    /// two entries are `.` and `..`. With `is_plus`, the kernel counts each entry as a lookup.
+    /// two entries are `.` and `..`. With `ReaddirMode::Plus`, the kernel counts each entry as a lookup.
     pub(super) async fn list(
         &self,
         context: &RequestContext,
         number: INodeNo,
         handle: FileHandle,
         offset: u64,
-        is_plus: bool,
+        mode: ReaddirMode,
         mut add: impl FnMut(Listed<'_>) -> bool + Send,
     ) -> Result<()> {
         let directory = locked(&self.directories).get(&handle.0).cloned().ok_or(Errno::ESTALE)?;
@@ -273,7 +279,7 @@ impl FileSystem {
                             has_entries = true;
                             add(Listed { offset, name: OsStr::from_bytes(&name), number, known, is_old })
                         };
-                        let plus = is_plus.then_some(as_of);
+                        let plus = (mode == ReaddirMode::Plus).then_some(as_of);
                         if !self.list_entry(context, number, status, plus, add_entry).await? {
                             return Ok(());
                         }

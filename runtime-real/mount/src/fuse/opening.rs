@@ -28,6 +28,11 @@ const MAX_ATTEMPTS: u32 = 10;
 /// the entry must not expire.
 const UNNAMED_ENTRY_TTL: Duration = Duration::from_secs(i32::MAX as u64);
 
+struct FoundFile {
+    status: FileStatus,
+    is_new: bool,
+}
+
 fn open_mode_of(flags: OpenFlags) -> OpenMode {
     OpenMode {
         reads: flags.acc_mode() != OpenAccMode::O_WRONLY,
@@ -127,7 +132,7 @@ impl FileSystem {
     ) -> Result<(EntryResponse, OpenResponse)> {
         let stored_growth = self.writes.state().stored_growth();
         let since = Instant::now();
-        let (status, is_new) = self.make_or_find(context, name, mode, flags).await?;
+        let FoundFile { status, is_new } = self.make_or_find(context, name, mode, flags).await?;
         self.call(context).on_call_finished();
         let number = status.node.0;
         let handle = self.handle_for(context, &status, stored_growth, open_mode_of(flags)).await?;
@@ -213,19 +218,19 @@ impl FileSystem {
         self.hold_open_files(context, INodeNo(status.node.0)).await.inspect_err(|_| self.files.close(handle))
     }
 
-    /// Creates or finds a regular file with this name, and returns whether it is new.
+    /// Creates or finds a regular file with this name.
     async fn make_or_find(
         &self,
         context: &RequestContext,
         name: EntryName<'_>,
         mode: u16,
         flags: OpenFlags,
-    ) -> Result<(FileStatus, bool)> {
+    ) -> Result<FoundFile> {
         for _ in 0..MAX_ATTEMPTS {
             match self.make_node(context, name, mode, FileKind::Regular, String::new()).await {
                 // Another client created it first.
                 Err(Errno::EEXIST) if flags.0 & libc::O_EXCL == 0 => {}
-                created => return Ok((created?, true)),
+                created => return Ok(FoundFile { status: created?, is_new: true }),
             }
             match self.call(context).stat_entry(name).await.map_err(errno_of) {
                 Ok(status) if status.directory => return Err(Errno::EISDIR),
@@ -240,7 +245,7 @@ impl FileSystem {
                         break;
                     }
                     self.check_access(context, &status, required_access(flags)).await?;
-                    return Ok((status, false));
+                    return Ok(FoundFile { status, is_new: false });
                 }
                 Err(Errno::ENOENT) => {}
                 Err(error) => return Err(error),

@@ -4,6 +4,7 @@
 //! used a capability, an ID mapping or the credentials of an overlay. Its decision stands if it knew the
 //! current permissions, and is made again otherwise.
 
+use crate::fuse::attributes::SetattrKind;
 use cairn_client::{Cluster, FileStatus, Identity};
 use cairn_core_mount::SeenAttributes;
 use cairn_core_mount::calls::{allows, surely_allows};
@@ -169,11 +170,13 @@ impl FileSystem {
         requested: AttributeChanges,
     ) -> Result<SeenAttributes> {
         if !needs_ownership(changes) || !is_privileged(&self.cluster(context).await) {
-            return self.set_attributes(context, number, requested, is_touch(changes)).await;
+            let kind = if is_touch(changes) { SetattrKind::Touch } else { SetattrKind::Explicit };
+            return self.set_attributes(context, number, requested, kind).await;
         }
         let set_as_owner = || async {
             let owner = self.cluster_as_owner(context, number, changes).await?;
-            acting_as(owner, self.set_attributes(context, number, requested.clone(), false)).await
+            acting_as(owner, self.set_attributes(context, number, requested.clone(), SetattrKind::Explicit))
+                .await
         };
         // The master asks for no ownership if a write could have caused the change: a new `ctime`, or cleared
         // set-ID bits.
@@ -225,10 +228,12 @@ impl FileSystem {
             return Ok(as_owner(&cluster));
         }
         let capabilities = self.reconsider(context, number, &current).await?;
-        match capabilities.contains(needed_capabilities(&caller, &current, changes)) {
-            true => Ok(as_owner(&cluster)),
-            false if caller.uid == current.owner.0 => Ok(cluster),
-            false => Err(Errno::EPERM),
+        if capabilities.contains(needed_capabilities(&caller, &current, changes)) {
+            Ok(as_owner(&cluster))
+        } else if caller.uid == current.owner.0 {
+            Ok(cluster)
+        } else {
+            Err(Errno::EPERM)
         }
     }
 

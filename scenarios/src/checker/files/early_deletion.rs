@@ -44,7 +44,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) -> PurgedPaths {
         if Option::replace(checked.of(name), deletion.at) == Some(deletion.at) {
             return;
         }
-        let (trash, _) = master.catalog().list_trash(&stored::root(), None, u32::MAX, u64::MAX);
+        let trash = master.catalog().list_trash(&stored::root(), None, u32::MAX, u64::MAX).entries;
         let deleted = trash.into_iter().filter(|entry| deletion.trash_entries.contains(&entry.id));
         lock(&paths.0).extend(deleted.map(|entry| entry.path));
         violations.add_err(NAME, check_deletion(&cluster_handle, master, deletion));

@@ -72,7 +72,7 @@ impl Replay {
         let is_retry =
             command.origin.is_some_and(|(client, request)| catalog.outcome_of(client, request).is_some());
         let open_tails: Tails =
-            if self.limited.is_empty() { Tails::new() } else { catalog.tails_after(FileId(0)).collect() };
+            if self.limited.is_empty() { Tails::new() } else { catalog.open_tails().collect() };
         let refusal = catalog.apply(command).reply.err().and_then(|error| error.quota_violation());
         if let Some(refusal) = refusal.filter(|refusal| !is_retry && !self.justifies(refusal)) {
             return Err(format!("was refused with {refusal:?}, which matches no exceeded limit"));

@@ -94,7 +94,7 @@ impl Chunk {
 
     /// Limits `keeping` to what this chunk allows. A shard must stay on disk, because the other shards depend
     /// on it.
-    pub(crate) fn clamp_keeping(&self, keeping: ClassSetting) -> ClassSetting {
+    pub(crate) fn clamp_setting(&self, keeping: ClassSetting) -> ClassSetting {
         let must_stay_on_disk = self.group.is_some() && keeping.class == StorageClass::Scratch;
         if must_stay_on_disk { ClassSetting { class: StorageClass::Standard, ..keeping } } else { keeping }
     }

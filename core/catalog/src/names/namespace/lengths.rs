@@ -16,7 +16,7 @@ use crate::tree::number::{key, take_key};
 use cairn_core_types::id::FileId;
 
 /// The cursor once every file is counted.
-const ALL_COUNTED: FileId = FileId(u64::MAX);
+const ALL_COUNTED: FileId = FileId::MAX;
 
 /// The number of a file's names in each directory.
 type Parents = Arc<BTreeMap<FileId, u64>>;
@@ -34,7 +34,7 @@ pub(crate) struct Lengths {
 /// Adds nothing before the count begins, so that logs of earlier feature levels keep their digests.
 impl Hash for Lengths {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        if self.cursor != FileId(0) {
+        if self.cursor != FileId::MIN {
             self.cursor.hash(state);
         }
     }

@@ -107,7 +107,7 @@ impl Namespace {
     }
 
     fn paths_from(&self, id: FileId, mark: Mark) -> impl Iterator<Item = (FileId, FileId)> + '_ {
-        let entries = self.marks.keys_in((id, mark, ITSELF)..=(id, mark, FileId(u64::MAX)));
+        let entries = self.marks.keys_in((id, mark, ITSELF)..=(id, mark, FileId::MAX));
         entries.map(|(id, _, child)| (*id, *child))
     }
 

@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::FileStatus;
+use cairn_core_types::page::EntryPage;
 
 impl Namespace {
     /// Returns a node's status under `path`.
@@ -64,13 +65,8 @@ impl Namespace {
         })
     }
 
-    /// Returns one page of a directory's entries after the name `after`, and whether there are more.
-    pub(crate) fn page(
-        &self,
-        directory: FileId,
-        after: Option<&str>,
-        limit: usize,
-    ) -> (Vec<FileStatus>, bool) {
+    /// Returns one page of a directory's entries after the name `after`.
+    pub(crate) fn page(&self, directory: FileId, after: Option<&str>, limit: usize) -> EntryPage<FileStatus> {
         // Appending a NUL byte gives the smallest key after a name.
         let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
         let mut rest = self.named_entries(directory, &from);
@@ -82,7 +78,7 @@ impl Namespace {
                 _ => Some(self.status(id, &node, &name)),
             }));
         }
-        (page, rest.next().is_some())
+        EntryPage { entries: page, more: rest.next().is_some() }
     }
 }
 

@@ -45,13 +45,13 @@ impl TwoUsers {
         let files =
             core::iter::successors(Some(FileId(1)), |id| self.fixture.catalog.node_after(FileId(id.0 + 1)));
         self.fixture.ok(Change::SetTargets { files: files.collect(), chunks: Vec::new() });
-        let is_settled = self.fixture.catalog.matches_class(
+        let check = self.fixture.catalog.matches_class(
             self.file,
             UnixMs(self.fixture.now),
             &mut BTreeMap::new(),
             drop,
         );
-        assert!(is_settled.0, "the scan would never finish");
+        assert!(check.matches, "the scan would never finish");
         self.fixture.catalog.chunk(self.chunk).unwrap().keeping()
     }
 

@@ -15,7 +15,7 @@ const fn cold(replicas: u8) -> ClassSetting {
 fn examine(fixture: &Fixture, file: FileId) -> (bool, usize, Vec<ClassSetting>) {
     let now = UnixMs(fixture.now);
     let mut lowerable = Vec::new();
-    let (matches, cost) =
+    let crate::ClassCheck { matches, cost } =
         fixture.catalog.matches_class(file, now, &mut BTreeMap::new(), |goal| lowerable.push(goal.keeping));
     (matches, cost, lowerable)
 }

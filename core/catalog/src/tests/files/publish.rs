@@ -2,6 +2,7 @@
 
 use super::*;
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
+use cairn_core_types::page::EntryPage;
 
 #[test]
 fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
@@ -35,7 +36,7 @@ fn publish_sets_path_and_metadata_atomically_if_its_condition_holds() {
 
     // The metadata moves with the file, appears in listings, and is freed with the file.
     fixture.apply(rename("ann", "/f", "/moved", false)).reply.unwrap();
-    let (entries, _) = fixture.catalog.list(&caller("ann"), "/", None, 10).unwrap();
+    let EntryPage { entries, .. } = fixture.catalog.list(&caller("ann"), "/", None, 10).unwrap();
     assert_eq!(entries.iter().map(|entry| &*entry.notes).collect::<alloc::vec::Vec<_>>(), ["three"]);
     let before = fixture.catalog.namespace.metadata.len();
     fixture.apply(delete("ann", "/moved", false)).reply.unwrap();

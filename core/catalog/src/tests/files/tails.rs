@@ -31,7 +31,7 @@ fn a_tail_is_granted_once_and_leaves_no_state_after_its_seal() {
     assert_eq!(fixture.apply(grant_tail("ann", file)), Applied { events: vec![], ..first });
     assert_eq!(fixture.catalog.tail(file), Some((chunk, ChunkVersion(1), 10)));
     let second = fixture.open_tail("ann", other);
-    let after = |id| fixture.catalog.tails_after(id).collect::<Vec<_>>();
+    let after = |id| fixture.catalog.tails_after(Some(id)).collect::<Vec<_>>();
     assert_eq!(after(FileId(file.0 - 1)), [(file, chunk), (other, second)]);
     assert_eq!(after(file), [(other, second)]);
     assert_eq!(fixture.catalog.open_upload_chunks().count(), 0);
@@ -150,7 +150,7 @@ fn reclaiming_a_file_removes_its_open_tail() {
     let chunk = fixture.open_tail("ann", file);
     assert_eq!(fixture.erase("/f"), [removed(&[chunk])]);
     assert_eq!(fixture.catalog.counts(), Counts::default());
-    assert_eq!(fixture.catalog.tails_after(FileId(0)).count(), 0);
+    assert_eq!(fixture.catalog.open_tails().count(), 0);
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn access_privilege_passes_modes_and_sticky_bits_in_the_name_of_the_real_user() 
     }
     let created = fixture.status_at("/d/null");
     assert_eq!((&*created.owner, &*created.group), ("bob", "bobs"));
-    assert_eq!(fixture.catalog.list_trash(&caller("root"), None, 9, DAY).0[0].by, "bob");
+    assert_eq!(fixture.catalog.list_trash(&caller("root"), None, 9, DAY).entries[0].by, "bob");
     fixture.check_consistency();
 }
 

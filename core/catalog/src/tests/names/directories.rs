@@ -1,6 +1,7 @@
 //! Tests of creating, listing and renaming directory entries.
 
 use super::*;
+use cairn_core_types::page::EntryPage;
 
 #[test]
 fn directories_are_made_listed_in_pages_moved_and_counted() {
@@ -17,13 +18,16 @@ fn directories_are_made_listed_in_pages_moved_and_counted() {
         fixture.put("ann", &format!("/a/b/f{n:02}"), 0, false);
     }
     assert_eq!(fixture.refused(mkdir("ann", "/a/b/f01/x")), "/a/b/f01: not a directory");
-    let (page, more) = fixture.catalog.list(&caller("ann"), "/a/b", Some("c"), 10).unwrap();
+    let EntryPage { entries: page, more } =
+        fixture.catalog.list(&caller("ann"), "/a/b", Some("c"), 10).unwrap();
     assert_eq!((page.len(), page[0].path.as_str(), page[9].path.as_str(), more), (10, "f00", "f09", true));
-    let (page, more) = fixture.catalog.list(&caller("ann"), "/a/b", Some("f14"), 10).unwrap();
+    let EntryPage { entries: page, more } =
+        fixture.catalog.list(&caller("ann"), "/a/b", Some("f14"), 10).unwrap();
     assert_eq!((page.len(), more), (10, false));
-    let (itself, more) = fixture.catalog.list(&caller("ann"), "/a/b/f03", None, 10).unwrap();
+    let EntryPage { entries: itself, more } =
+        fixture.catalog.list(&caller("ann"), "/a/b/f03", None, 10).unwrap();
     assert_eq!((itself[0].path.as_str(), more), ("f03", false));
-    assert!(fixture.catalog.list(&caller("ann"), "/a/b/f03", Some("f03"), 10).unwrap().0.is_empty());
+    assert!(fixture.catalog.list(&caller("ann"), "/a/b/f03", Some("f03"), 10).unwrap().entries.is_empty());
 
     assert!(fixture.refused(rename("ann", "/a", "/a/b/d", false)).contains("into itself"));
     fixture.ok(rename("ann", "/a", "/a", false));
@@ -80,7 +84,8 @@ fn a_listing_flags_growing_files_and_has_at_least_one_entry() {
     let [_, growing] = ["/a", "/b"].map(|path| fixture.empty_file(path));
     fixture.open_tail("ann", growing);
     for (limit, flags, more) in [(0, &[false][..], true), (2, &[false, true][..], false)] {
-        let (page, has_more) = fixture.catalog.list(&caller("ann"), "/", None, limit).unwrap();
+        let EntryPage { entries: page, more: has_more } =
+            fixture.catalog.list(&caller("ann"), "/", None, limit).unwrap();
         assert_eq!((page.iter().map(|status| status.growing).collect(), has_more), (flags.to_vec(), more));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use cairn_core_types::id::WriterId;
+use cairn_core_types::page::EntryPage;
 
 /// Creates an empty file that all users may read and write.
 fn open_to_all(fixture: &mut Fixture, path: &str) -> FileId {
@@ -126,8 +127,8 @@ fn checksum_and_metadata_are_hidden_without_read_permission() {
     let revealed = |fixture: &Fixture, user: &str| {
         let user = caller(user);
         let stat = fixture.catalog.stat(&user, "/f").unwrap();
-        let (listed, _) = fixture.catalog.list(&user, "/", None, 9).unwrap();
-        let (itself, _) = fixture.catalog.list(&user, "/f", None, 9).unwrap();
+        let EntryPage { entries: listed, .. } = fixture.catalog.list(&user, "/", None, 9).unwrap();
+        let EntryPage { entries: itself, .. } = fixture.catalog.list(&user, "/f", None, 9).unwrap();
         let create = Change::CreateFile { identity: user, path: "/f".into(), mode: 0o644, options: OPTIONS };
         let mut copy = fixture.catalog.clone();
         let created =

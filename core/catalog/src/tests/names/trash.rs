@@ -1,6 +1,7 @@
 //! Tests of listing and restoring trash entries, and of selecting them for reclaiming.
 
 use super::*;
+use cairn_core_types::page::EntryPage;
 
 fn unlink_retained(path: &str, keep_ms: u64) -> Change {
     let identity = caller("ann");
@@ -36,7 +37,7 @@ fn entries_expire_at_the_shorter_of_their_own_and_the_current_retention_time() {
             [vec![], vec![1], vec![1, 2]]
         );
         assert_eq!(fixture.catalog.last_trash_expiry(setting), Some(UnixMs(first + 2 + retention)));
-        let (listed, _) = fixture.catalog.list_trash(&caller("ann"), None, 0, setting);
+        let EntryPage { entries: listed, .. } = fixture.catalog.list_trash(&caller("ann"), None, 0, setting);
         assert_eq!((listed.len(), listed[0].expires, listed[0].bytes), (1, UnixMs(first + retention), 300));
     }
 }
@@ -102,9 +103,10 @@ fn the_latest_of_several_deletions_is_restored_by_path() {
         fixture.put("ann", "/f", length, false);
         fixture.ok(delete("ann", "/f", false));
     }
-    let (page, more) = fixture.catalog.list_trash(&caller("ann"), None, 2, u64::MAX);
+    let EntryPage { entries: page, more } = fixture.catalog.list_trash(&caller("ann"), None, 2, u64::MAX);
     assert_eq!((page.len(), page[0].id, more), (2, TrashId(1), true));
-    let (page, more) = fixture.catalog.list_trash(&caller("root"), Some(TrashId(2)), 2, u64::MAX);
+    let EntryPage { entries: page, more } =
+        fixture.catalog.list_trash(&caller("root"), Some(TrashId(2)), 2, u64::MAX);
     assert_eq!((page.len(), page[0].id, more), (1, TrashId(3), false));
     fixture.ok(restore("ann", None, "/f", None));
     assert_eq!(fixture.catalog.stat(&caller("ann"), "/f").unwrap().length, 3);
@@ -117,7 +119,7 @@ fn a_trash_entry_is_listed_for_its_owner_and_for_the_user_who_deleted_it() {
     fixture.ok(chmod("ann", "/d", 0o777));
     fixture.ok(mkdir("eve", "/e"));
     fixture.ok(delete("bob", "/d/sub", false));
-    let list = |user, after| fixture.catalog.list_trash(&caller(user), after, 9, DAY).0;
+    let list = |user, after| fixture.catalog.list_trash(&caller(user), after, 9, DAY).entries;
     assert_eq!(["ann", "bob", "root", "eve", "unknown"].map(|user| list(user, None).len()), [1, 1, 1, 0, 0]);
     assert!(list("ann", None)[0].directory && list("ann", Some(TrashId(1))).is_empty());
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 impl Fixture {
     fn listing(&self, user: &str, path: &str) -> Result<Vec<String>, String> {
         let found = self.catalog.list(&caller(user), path, None, 1_000);
-        found.map(|(page, _)| page.into_iter().map(|s| s.path).collect()).map_err(|e| e.to_string())
+        found.map(|page| page.entries.into_iter().map(|s| s.path).collect()).map_err(|e| e.to_string())
     }
 
     fn extents(&self, path: &str) -> Extents {

@@ -137,7 +137,7 @@ impl Memory {
         let removed = self.set_entry(parent, name, None, next_step.at)?;
         self.nodes.remove(&removed);
         let change = DelegatedChange::Unlink { path: path.into(), directory, keep_ms };
-        applied(ClientResponse::Master(MasterReply::Trashed(TrashId(0))), next_step, change, &[parent])
+        applied(ClientResponse::Master(MasterReply::Trashed(TrashId::NONE)), next_step, change, &[parent])
     }
 
     /// Renames a file. Directories are left to the master, because paths below them could become too long.
@@ -170,6 +170,6 @@ impl Memory {
         let change = DelegatedChange::Move { from: from.into(), to: to.into(), keep_ms };
         // Include the replaced file: if this step is lost, a sync of the new name refers to that one.
         let files: Vec<FileId> = [moved, old_parent, new_parent].into_iter().chain(replaced).collect();
-        applied(ClientResponse::Master(MasterReply::Trashed(TrashId(0))), next_step, change, &files)
+        applied(ClientResponse::Master(MasterReply::Trashed(TrashId::NONE)), next_step, change, &files)
     }
 }

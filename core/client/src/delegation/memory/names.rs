@@ -53,7 +53,7 @@ impl Memory {
 
     /// The location of a numbered path.
     pub(in crate::delegation) fn location_of(&self, path: &str) -> Location {
-        let (directory, name) = split_numbered(path).unwrap_or((FileId(0), path));
+        let (directory, name) = split_numbered(path).unwrap_or((FileId::NONE, path));
         let mut location = self.location(directory);
         location.path.push_str(name);
         location

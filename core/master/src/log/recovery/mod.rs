@@ -29,6 +29,13 @@ use cairn_core_types::{reached, violation};
 /// Names the cluster that a master's directory belongs to.
 pub(crate) const IDENTITY: &str = "cairn-master";
 
+/// What a master does if its directory is empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfBlank {
+    Join,
+    Format,
+}
+
 /// The data read since the last step.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Found {
@@ -164,8 +171,8 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    pub(crate) fn new(cluster: ClusterId, first: (u8, Vec<u8>), joins: bool) -> Recovery {
-        Recovery { cluster, first, joins, next_index: 1, ..Recovery::default() }
+    pub(crate) fn new(cluster: ClusterId, first: (u8, Vec<u8>), if_blank: IfBlank) -> Recovery {
+        Recovery { cluster, first, joins: if_blank == IfBlank::Join, next_index: 1, ..Recovery::default() }
     }
 
     /// Makes recovery install the received checkpoint in place of the log.

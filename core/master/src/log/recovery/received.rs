@@ -121,13 +121,15 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::recovery::IfBlank;
     use cairn_core_types::disk::DiskError;
     use cairn_core_types::id::ClusterId;
 
     #[test]
     fn failed_write_of_an_installation_does_not_condemn_the_log() {
         let fail = |state: State, error: DiskError| {
-            Recovery { state, ..Recovery::new(ClusterId(1), (0, Vec::new()), true) }.on_disk(Err(error))
+            Recovery { state, ..Recovery::new(ClusterId(1), (0, Vec::new()), IfBlank::Join) }
+                .on_disk(Err(error))
         };
         let last_step = || State::Copy { index: 5, steps: VecDeque::new() };
         let io = || DiskError::Io("bad sector".into());
@@ -140,7 +142,8 @@ mod tests {
     #[test]
     fn damaged_checkpoint_is_removed_only_by_a_master_that_would_not_format() {
         let recover = |joins: bool| {
-            Recovery::new(ClusterId(1), (0, Vec::new()), joins).on_received_header(5, Vec::new(), b"damaged")
+            Recovery::new(ClusterId(1), (0, Vec::new()), if joins { IfBlank::Join } else { IfBlank::Format })
+                .on_received_header(5, Vec::new(), b"damaged")
         };
         assert!(matches!(recover(false), Step::Failed(_)));
         assert!(matches!(recover(true), Step::Disk { request: DiskRequest::Remove(_), .. }));

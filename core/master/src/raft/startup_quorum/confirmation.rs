@@ -23,17 +23,13 @@ impl RaftNode {
     /// Decides whether this new leader must wait for chunkservers to record it before it serves.
     pub(crate) fn on_elected(&mut self, view: View<'_>) {
         let has_absent_voter = self.live_voter_count(view) < view.catalog.voters();
-        let with_status = |is_state_current: bool| {
-            self.live_voters(view).filter(move |(_, status)| status.is_state_current == is_state_current)
-        };
+        let current = self.live_voters(view).filter(|(_, status)| status.is_state_current).count();
+        let outdated = self.live_voters(view).count() - current;
         // A voter that is not heard from may have voted from a rolled-back disk, so require a confirmed
         // majority. Masters of an earlier release send no status, and count as confirmed.
-        let silent = self
-            .live_voter_count(view)
-            .saturating_sub(1 + with_status(true).count() + with_status(false).count());
-        let confirmed_voters = usize::from(self.startup.was_confirmed) + with_status(true).count() + silent;
-        let has_unconfirmed_votes =
-            with_status(false).next().is_some() || confirmed_voters * 2 <= view.catalog.voters();
+        let silent = self.live_voter_count(view).saturating_sub(1 + current + outdated);
+        let confirmed_voters = usize::from(self.startup.was_confirmed) + current + silent;
+        let has_unconfirmed_votes = outdated > 0 || confirmed_voters * 2 <= view.catalog.voters();
         // No other master confirms one that continues alone after `--accept-backup`.
         let continues_without_group = !view.catalog.was_ever_replicated() && view.catalog.term() > 0;
         let needs_servers = continues_without_group

@@ -4,7 +4,7 @@ use core::hash::Hasher;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
-use cairn_core_types::consensus::PersistentState;
+use cairn_core_types::consensus::{PersistentState, TransferOutcome};
 
 #[derive(Debug, Default)]
 pub(super) struct Script {
@@ -146,7 +146,8 @@ impl Consensus for Scripted {
         self.log("campaign");
     }
 
-    fn on_checkpoint_sent(&mut self, master: u64, done: bool) {
+    fn on_checkpoint_sent(&mut self, master: u64, outcome: TransferOutcome) {
+        let done = outcome == TransferOutcome::Done;
         self.log(format!("supplied {master}: {done}"));
     }
 

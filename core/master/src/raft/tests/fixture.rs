@@ -2,6 +2,7 @@
 //! the address `m{n}`.
 
 use super::*;
+use crate::log::recovery::IfBlank;
 
 pub(super) const ME: u64 = 2;
 pub(super) const TERM: u64 = 5;
@@ -28,7 +29,7 @@ pub(super) struct Fixture {
 
 pub(super) fn unopened_log() -> Oplog {
     let format = record(1, Change::Format { cluster: CLUSTER });
-    Oplog::new(CLUSTER, (format.op, format.payload.into()), 1 << 20, false)
+    Oplog::new(CLUSTER, (format.op, format.payload.into()), 1 << 20, IfBlank::Format)
 }
 
 fn open_log() -> Oplog {
@@ -202,8 +203,12 @@ impl Fixture {
                 self.answers.push(result);
                 "respond".into()
             }
-            Action::Halt(reason, failed) => {
-                self.halted = Some((reason, failed));
+            Action::Fail(reason) => {
+                self.halted = Some((reason, true));
+                "halt".into()
+            }
+            Action::ShutDown(reason) => {
+                self.halted = Some((reason, false));
                 "halt".into()
             }
             Action::Disconnect(peer) => format!("close {peer}"),

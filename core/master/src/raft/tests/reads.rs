@@ -1,6 +1,7 @@
 //! The read barrier of a leader, and the age of a follower's catalog.
 
 use super::*;
+use crate::raft::recovery::RecoverFrom;
 
 fn hold(f: &mut Fixture, n: u64) -> bool {
     f.group
@@ -94,7 +95,7 @@ fn catalog_is_as_old_as_the_request_that_a_serving_leader_answered() {
     f.may_serve = false;
     f.pass(70);
     assert_eq!(age(&mut f), Some(70));
-    f.run(|group, _, out| group.restart_recovery(false, out));
+    f.run(|group, _, out| group.restart_recovery(RecoverFrom::OwnLog, out));
     assert_eq!(age(&mut f), None);
 }
 

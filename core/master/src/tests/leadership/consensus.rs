@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::*;
-use cairn_core_types::consensus::{Consensus, Entry, PersistentState, RaftStatus, Start, Trust, Work};
+use cairn_core_types::consensus::{
+    Consensus, Entry, PersistentState, RaftStatus, Start, TransferOutcome, Trust, Work,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Mode {
@@ -110,6 +112,6 @@ impl Consensus for Controlled {
     fn trust(&mut self, _: Trust) {}
     fn advance_term(&mut self, _: u64) {}
     fn campaign(&mut self) {}
-    fn on_checkpoint_sent(&mut self, _: u64, _: bool) {}
+    fn on_checkpoint_sent(&mut self, _: u64, _: TransferOutcome) {}
     fn fingerprint(&self, _: &mut dyn Hasher) {}
 }

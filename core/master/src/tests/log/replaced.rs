@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::log::oplog::{Oplog, Outcome, path, segment_header, segment_name};
+use crate::log::recovery::IfBlank;
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::time::Time;
 
@@ -22,7 +23,7 @@ fn complete(log: &mut Oplog, disk: &mut MemoryDisk) -> Outcome {
 }
 
 fn open(disk: &mut MemoryDisk) -> (Oplog, Outcome) {
-    let mut log = Oplog::new(ClusterId(1), (1, Vec::new()), SEGMENT_BYTES, false);
+    let mut log = Oplog::new(ClusterId(1), (1, Vec::new()), SEGMENT_BYTES, IfBlank::Format);
     let outcome = complete(&mut log, disk);
     (log, outcome)
 }

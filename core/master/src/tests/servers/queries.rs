@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 
 use super::*;
-use crate::cluster::candidates::{Wanted, tier};
+use crate::cluster::candidates::{RamPolicy, Wanted, tier};
 use crate::cluster::space_demand::Shortage;
 use crate::context::outbox::{ComponentEvent, Outbox};
 
@@ -49,8 +49,9 @@ fn media_are_ranked_by_class() {
         ((Cold, false), [None, Some(0), Some(0), Some(0)]),
     ];
     assert_table(&rows, |(class, is_memory_durable)| {
-        [Some(Medium::Ram), Some(Medium::Ssd), Some(Medium::Hdd), None]
-            .map(|medium| tier(medium, class, is_memory_durable))
+        [Some(Medium::Ram), Some(Medium::Ssd), Some(Medium::Hdd), None].map(|medium| {
+            tier(medium, class, if is_memory_durable { RamPolicy::Durable } else { RamPolicy::ScratchOnly })
+        })
     });
 }
 

@@ -3,6 +3,7 @@
 
 use super::*;
 use cairn_core_types::message::{Edit, Piece};
+use cairn_core_types::page::EntryPage;
 
 const ALL: [u64; 3] = [1, 2, 3];
 /// What each disk lacks after [`reject_write`].
@@ -14,7 +15,8 @@ fn trashed(f: &mut Fixture, path: &str, length: u64) {
 }
 
 fn trash(f: &Fixture) -> Vec<String> {
-    let (entries, _) = f.rig.master.catalog().list_trash(&root(), None, 10, config().undelete_ms);
+    let EntryPage { entries, .. } =
+        f.rig.master.catalog().list_trash(&root(), None, 10, config().undelete_ms);
     entries.into_iter().map(|entry| entry.path).collect()
 }
 

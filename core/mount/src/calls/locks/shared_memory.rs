@@ -30,11 +30,17 @@ const SQLITE_LIVENESS_BYTE: u64 = 128;
 /// bytes, and so must later ones.
 const UNMARKED_FILES: [(&str, u64); 3] = [("-shm", SQLITE_LIVENESS_BYTE), ("lock.mdb", 0), ("mdb-lock", 0)];
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MarkerReach {
+    Confined,
+    Open,
+}
+
 /// Whose shared memory a file is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Marker {
     Missing,
-    Own { is_confined: bool },
+    Own { reach: MarkerReach },
     Foreign,
 }
 
@@ -93,9 +99,9 @@ impl<R: LockRuntime> Caches<'_, R> {
         let position = found.place.from.wrapping_sub(MARKERS.from);
         Ok(match found.kind {
             LockKind::Free => Marker::Missing,
-            _ if self.lock_holder() == Some(FileId(position / 2)) => {
-                Marker::Own { is_confined: position % 2 == 1 }
-            }
+            _ if self.lock_holder() == Some(FileId(position / 2)) => Marker::Own {
+                reach: if position % 2 == 1 { MarkerReach::Confined } else { MarkerReach::Open },
+            },
             _ => Marker::Foreign,
         })
     }
@@ -106,9 +112,11 @@ impl<R: LockRuntime> Caches<'_, R> {
         target: Target,
         owner: Owner,
         byte: Option<u64>,
-        is_confined: bool,
+        reach: MarkerReach,
     ) -> Response<bool> {
-        let position = MARKERS.from + 2 * self.lock_holder().unwrap_or_default().0 + u64::from(is_confined);
+        let position = MARKERS.from
+            + 2 * self.lock_holder().unwrap_or_default().0
+            + u64::from(reach == MarkerReach::Confined);
         let place = LockPlace { whole: false, from: position, to: position };
         let marker = Lock { kind: LockKind::Shared, place, ..owner.free() };
         if let Reply::LockFailed(error) = self.0.call_write_path(target, FileCall::Lock(marker)).await? {
@@ -119,8 +127,8 @@ impl<R: LockRuntime> Caches<'_, R> {
             self.0.call_write_path(target, FileCall::Lock(unmark(owner))).await?;
             return Ok(false);
         }
-        self.set_role(owner, Role::Member { byte, is_confined });
-        if is_confined {
+        self.set_role(owner, Role::Member { byte, is_confined: reach == MarkerReach::Confined });
+        if reach == MarkerReach::Confined {
             self.0.query_write_path(|path| path.page_copies().end(target.file));
         }
         Ok(true)
@@ -182,18 +190,22 @@ impl<R: LockRuntime> Caches<'_, R> {
             Role::First(byte) if lock.kind == LockKind::Shared && single_byte(lock) == Some(byte) => {
                 // This precedes the downgrade, for which others may be waiting.
                 if has_mapping().await != Some(false) {
-                    return self.mark(target, owner, Some(byte), false).await;
+                    return self.mark(target, owner, Some(byte), MarkerReach::Open).await;
                 }
                 Role::Unmapped { byte, locks: 0 }
             }
             Role::Unmapped { byte, locks } if !contains(lock, byte) && locks < MAX_LOCKS_BEFORE_MAPPING => {
                 if has_mapping().await == Some(true) {
-                    return self.mark(target, owner, Some(byte), byte == SQLITE_LIVENESS_BYTE).await;
+                    let reach =
+                        if byte == SQLITE_LIVENESS_BYTE { MarkerReach::Confined } else { MarkerReach::Open };
+                    return self.mark(target, owner, Some(byte), reach).await;
                 }
                 Role::Unmapped { byte, locks: locks + 1 }
             }
             Role::Unknown => match self.find_marker(target.file).await? {
-                Marker::Own { is_confined } => return self.mark(target, owner, None, is_confined).await,
+                Marker::Own { reach } => {
+                    return self.mark(target, owner, None, reach).await;
+                }
                 Marker::Missing | Marker::Foreign => Role::Ordinary,
             },
             Role::First(_) | Role::Unmapped { .. } => Role::Ordinary,
@@ -232,8 +244,8 @@ impl<R: LockRuntime> Caches<'_, R> {
             Entry::First => role = Some(Role::First(byte)),
             Entry::Joining(probe) => match (self.find_marker(target.file).await?, probe.marker) {
                 (Marker::Foreign, _) => return Ok(false),
-                (Marker::Own { is_confined }, _) | (_, Marker::Own { is_confined }) => {
-                    if !self.mark(target, owner, Some(byte), is_confined).await? {
+                (Marker::Own { reach }, _) | (_, Marker::Own { reach }) => {
+                    if !self.mark(target, owner, Some(byte), reach).await? {
                         return Ok(false);
                     }
                 }

@@ -8,6 +8,7 @@ use super::pattern::Pattern;
 use super::{Condition, Effect, MAX_POLICY_BYTES, Policy, Statement, Test, mistakes};
 use crate::access::actions::{self, Action};
 use crate::access::operations::in_policies;
+use crate::access::policy::pattern::{MatchTarget, Wildcards};
 
 /// The version of the policy language that introduced variables.
 const VERSION: &str = "2012-10-17";
@@ -105,15 +106,20 @@ impl Parser<'_> {
         for pattern in texts(action, "Action")? {
             let expanded = expand_action(&pattern)?;
             let can_list = expanded.iter().any(|(_, action)| action.effect == actions::Effect::Lists)
-                && resources.iter().any(|name| name.can_match(false));
+                && resources.iter().any(|name| name.can_match(MatchTarget::Bucket));
             mistake = mistake.or_else(|| {
                 conditions.iter().find_map(|condition| mistakes::in_condition(condition, &pattern, can_list))
             });
             // Otherwise a Deny would be accepted and protect nothing.
-            if !expanded
-                .iter()
-                .any(|(_, action)| resources.iter().any(|name| name.can_match(action.is_on_object())))
-            {
+            if !expanded.iter().any(|(_, action)| {
+                resources.iter().any(|name| {
+                    name.can_match(if action.is_on_object() {
+                        MatchTarget::Object
+                    } else {
+                        MatchTarget::Bucket
+                    })
+                })
+            }) {
                 let bucket = self.bucket;
                 let suffix = if expanded[0].1.is_on_object() { "/*" } else { "" };
                 return Err(format!(
@@ -132,18 +138,18 @@ impl Parser<'_> {
         })
     }
 
-    fn pattern(&self, text: &str, has_wildcards: bool) -> Parsed<Pattern> {
+    fn pattern(&self, text: &str, wildcards: Wildcards) -> Parsed<Pattern> {
         if !self.has_variables && text.contains("${") {
             return Err(format!("the variable in {text:?} needs the Version {VERSION}"));
         }
-        Pattern::parse(text, has_wildcards)
+        Pattern::parse(text, wildcards)
             .map_err(|variable| format!("the variable {variable:?} is not supported: use ${{aws:username}}"))
     }
 
     fn resource(&self, arn: &str) -> Parsed<Pattern> {
         let bucket = self.bucket;
         let name = if arn == "*" { Some(arn) } else { arn.strip_prefix(RESOURCE_ARN) };
-        let pattern = name.map(|name| self.pattern(name, true)).transpose()?;
+        let pattern = name.map(|name| self.pattern(name, Wildcards::Expanded)).transpose()?;
         pattern.filter(|pattern| pattern.can_name(bucket)).ok_or_else(|| {
             format!("the Resource {arn:?} is not in this bucket: use {RESOURCE_ARN}{bucket} or {RESOURCE_ARN}{bucket}/*")
         })
@@ -176,7 +182,11 @@ impl Parser<'_> {
         let test = match &*key.to_ascii_lowercase() {
             name @ ("s3:prefix" | "s3:delimiter") => {
                 check_operator(&["StringEquals", "StringNotEquals", "StringLike", "StringNotLike"])?;
-                let pattern = |value: &String| self.pattern(value, operator.ends_with("Like"));
+                let pattern = |value: &String| {
+                    let wildcards =
+                        if operator.ends_with("Like") { Wildcards::Expanded } else { Wildcards::Literal };
+                    self.pattern(value, wildcards)
+                };
                 let patterns = values?.iter().map(pattern).collect::<Parsed<_>>()?;
                 if name == "s3:prefix" { Test::Prefix(patterns) } else { Test::Delimiter(patterns) }
             }
@@ -233,7 +243,7 @@ fn users(value: Json) -> Parsed<Option<BTreeSet<String>>> {
 fn expand_action(text: &str) -> Parsed<Vec<(&'static str, Action)>> {
     let lower = text.to_ascii_lowercase();
     let pattern = if text == "*" { Some(text) } else { lower.strip_prefix("s3:") };
-    let pattern = pattern.and_then(|pattern| Pattern::parse(pattern, true).ok());
+    let pattern = pattern.and_then(|pattern| Pattern::parse(pattern, Wildcards::Expanded).ok());
     let matches = |(name, _): &(&str, Action)| {
         pattern.as_ref().is_some_and(|pattern| pattern.matches(&name.to_ascii_lowercase(), None))
     };

@@ -1,5 +1,18 @@
 //! The patterns of a policy: text with the wildcards `*` and `?` and the variable `${aws:username}`.
 
+/// What `*` and `?` mean in a pattern.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wildcards {
+    Expanded,
+    Literal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MatchTarget {
+    Object,
+    Bucket,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Token {
     Literal(char),
@@ -12,8 +25,8 @@ enum Token {
 pub(super) struct Pattern(Vec<Token>);
 
 impl Pattern {
-    /// Without `has_wildcards`, `*` and `?` stand for themselves. Fails with the text of an unknown variable.
-    pub(super) fn parse(text: &str, has_wildcards: bool) -> Result<Pattern, &str> {
+    /// Fails with the text of an unknown variable.
+    pub(super) fn parse(text: &str, wildcards: Wildcards) -> Result<Pattern, &str> {
         let mut tokens = Vec::new();
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
@@ -25,8 +38,8 @@ impl Pattern {
             let piece;
             (piece, rest) = rest.split_at(length);
             tokens.push(match piece {
-                "*" if has_wildcards => Token::AnyText,
-                "?" if has_wildcards => Token::AnyCharacter,
+                "*" if wildcards == Wildcards::Expanded => Token::AnyText,
+                "?" if wildcards == Wildcards::Expanded => Token::AnyCharacter,
                 "${*}" => Token::Literal('*'),
                 "${?}" => Token::Literal('?'),
                 "${$}" => Token::Literal('$'),
@@ -46,9 +59,9 @@ impl Pattern {
     }
 
     /// Whether a pattern that can name a bucket can match an object in it, or else the bucket itself.
-    pub(super) fn can_match(&self, is_object: bool) -> bool {
+    pub(super) fn can_match(&self, target: MatchTarget) -> bool {
         let has_slash = self.0.contains(&Token::Literal('/'));
-        if is_object { has_slash || self.0.contains(&Token::AnyText) } else { !has_slash }
+        if target == MatchTarget::Object { has_slash || self.0.contains(&Token::AnyText) } else { !has_slash }
     }
 
     /// Returns a text that matches, with an `x` for each wildcard and variable.

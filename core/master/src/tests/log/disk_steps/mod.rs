@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::*;
 use crate::log::checkpoint as files;
 use crate::log::oplog::{Oplog, Outcome, path, segment_name};
-use crate::log::recovery::segment_index;
+use crate::log::recovery::{IfBlank, segment_index};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::consensus::Entry;
@@ -75,7 +75,7 @@ struct Fixture {
 impl Fixture {
     /// Returns a log whose recovery has not started.
     fn on(disk: MemoryDisk, segment_bytes: u64) -> Fixture {
-        let log = Oplog::new(CLUSTER, (1, Vec::new()), segment_bytes, false);
+        let log = Oplog::new(CLUSTER, (1, Vec::new()), segment_bytes, IfBlank::Format);
         Fixture { log, disk, now: at(0), outcomes: Vec::new(), fault: None }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of what recovery reads and rewrites, and of the installation of a received checkpoint.
 
 use super::*;
+use crate::log::recovery::IfBlank;
 
 fn io_error() -> DiskError {
     DiskError::Io("bad sector".into())
@@ -193,7 +194,8 @@ fn a_directory_with_only_a_corrupt_received_checkpoint_is_never_formatted() {
                 fixture.disk.edit(".taken")[offset] ^= 1
             }
             for _restart in 0..2 {
-                fixture.log = Oplog::new(CLUSTER, (1, Vec::new()), ONE_SEGMENT, joins);
+                let if_blank = if joins { IfBlank::Join } else { IfBlank::Format };
+                fixture.log = Oplog::new(CLUSTER, (1, Vec::new()), ONE_SEGMENT, if_blank);
                 assert!(!fixture.run().contains(&"write cairn-master.new".into()), "byte {offset}");
                 let outcome = fixture.outcome();
                 assert!(outcome.unreadable.is_some() || joins && outcome.blank, "byte {offset}");
