@@ -269,7 +269,8 @@ pub enum Fault {
     Reclaim,
     /// A client reads from a follower, which is sometimes cut off: see [`crate::checker::stale_reads`].
     StaleReads,
-    /// Applications use mounts on several hosts: see [`crate::workloads::hosts`]. The seed selects one mode for all.
+    /// Applications use mounts on several hosts: see [`crate::workloads::hosts`]. The seed selects one mode
+    /// for all.
     Hosts,
     /// As `Hosts`, and operators also stop mounts cleanly.
     Mounts {

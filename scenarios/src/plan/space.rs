@@ -21,7 +21,8 @@ pub(super) fn draw_compaction(rng: &mut Rng, injections: &mut Vec<Injection>, ch
     }
 }
 
-/// Returns a plan for one of the scenarios of [`crate::workloads::space`], in which nothing frees space by expiring.
+/// Returns a plan for one of the scenarios of [`crate::workloads::space`], in which nothing frees space by
+/// expiring.
 pub(super) fn draw_scenario(seed: u64) -> Plan {
     const HOUR_MS: u64 = 3_600_000;
     let mut plan = Plan { profile: Profile::Space, users: Vec::new(), ..Plan::tiny(seed) };

@@ -81,8 +81,8 @@ impl Trial<'_> {
     fn damaged_chunks(&self) -> BTreeSet<ChunkId> {
         let Trial { cluster, node, machine, knowledge, recovery, unchecked, .. } = *self;
         let world = &cluster.world;
-        // Damage to a replica that was quarantined for a copy cannot affect the copy. Once the copy is dropped,
-        // the quarantined file may be the copy itself.
+        // Damage to a replica that was quarantined for a copy cannot affect the copy. Once the copy is
+        // dropped, the quarantined file may be the copy itself.
         let is_present = |chunk| machine.replica(chunk).is_some_and(|running| !running.is_moving);
         let is_superseded = |damage: &Damage, chunk| {
             is_quarantined(&damage.path) && knowledge.server.copies.is_copy(chunk) && is_present(chunk)
@@ -97,7 +97,8 @@ impl Trial<'_> {
             damaged_chunks.extend(recovery.unwritten.iter().filter_map(|path| chunk_of_any(&path.name)));
         }
         damaged_chunks.extend(self.leftovers());
-        // A duplicate on an unchecked volume may take the place of a replica on a checked one, or the reverse.
+        // A duplicate on an unchecked volume may take the place of a replica on a checked one, or the
+        // reverse.
         for volume in
             unchecked.iter().filter(|volume| machine.failed_volumes().all(|(failed, _)| failed != **volume))
         {
@@ -107,8 +108,8 @@ impl Trial<'_> {
         damaged_chunks
     }
 
-    /// A failed copy may have replaced a file with injected damage, but not durably. This excuses nothing that
-    /// the server has reported.
+    /// A failed copy may have replaced a file with injected damage, but not durably. This excuses nothing
+    /// that the server has reported.
     fn leftovers(&self) -> impl Iterator<Item = ChunkId> {
         let damaged = self.recovery.damaged.iter().filter_map(|path| chunk_of_any(&path.name));
         damaged.filter(|chunk| self.machine.replica(*chunk).is_none())
@@ -155,8 +156,8 @@ impl Trial<'_> {
                     && !was_cleared(&running)
                     && !is_resurrected(cluster, node, machine, &running)
             }),
-            // A server returns a replica to service once it has verified it, so only damage that is still there
-            // must be known.
+            // A server returns a replica to service once it has verified it, so only damage that is still
+            // there must be known.
             Subject::Damage(chunk) => at_rest(chunk).is_some_and(|running| {
                 let is_in_replica = |damage: &Damage| {
                     damage.volume == running.volume_index
