@@ -171,8 +171,9 @@ function drawCuts(cuts) {
 /**
  * @param {Flight[]} flights
  * @param {"moving" | "exact"} style An exact picture has few messages, so it shows their whole paths.
+ * @param {[number, number][]} cuts
  */
-function drawFlights(flights, style) {
+function drawFlights(flights, style, cuts) {
   const notable = flights.filter(({ route }) => route.kind !== "routine");
   const drawn = [...notable, ...flights.filter(({ route }) => route.kind === "routine")].slice(0, MAX_FLIGHTS_DRAWN);
   /** @type {(Point & { markup: string })[]} */
@@ -181,7 +182,9 @@ function drawFlights(flights, style) {
   const shapes = drawn.map(({ route, chunk, isLost, progress }) => {
     const curve = curveBetween(route.from, route.to);
     if (!curve) return "";
-    const head = isLost ? progress / 2 : progress;
+    // A partition holds messages back, and delivers them when it heals.
+    const isHeld = cuts.some(([from, to]) => from === route.from && to === route.to);
+    const head = isLost || isHeld ? progress * 0.47 : progress;
     const shape = `<g transform="${placeAlong(curve, head)}">${SHAPES[isLost ? "lost" : route.kind]}</g>`;
     if (route.kind === "routine") return `<g class="flight">${shape}</g>`;
     const path = style === "exact" ? pathAlong(curve, 0, 1) : pathAlong(curve, Math.max(0, head - 0.25), head);
@@ -203,10 +206,10 @@ function drawFlights(flights, style) {
  */
 function renderCluster(scene, flights, style) {
   arrangeNodes(scene.nodes);
-  const traffic = drawCuts(scene.cuts) + drawFlights(flights, style);
+  const traffic = drawCuts(scene.cuts) + drawFlights(flights, style, scene.cuts);
   for (const view of scene.nodes) {
     const button = nodeButton(view);
-    button.className = `node ${view.outage ? "stopped" : view.role}${view.isCutOff ? " cut-off" : ""}`;
+    button.className = `node ${view.kind} ${view.outage ? "stopped" : view.role}${view.isCutOff ? " cut-off" : ""}`;
     button.title = view.conditions.map(({ part, text }) => (part.startsWith("disk") ? `${part}: ${text}` : text)).join("\n");
     button.setAttribute("aria-pressed", String(state.node === view.name));
     setText(button.children[1], statusOf(view, scene.chunks));
