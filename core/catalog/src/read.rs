@@ -63,7 +63,8 @@ impl Catalog {
         Ok(self.status_for(identity, id, &node, path.text()))
     }
 
-    /// Returns one page of a directory after the name `after`, with at most 1,000 entries. For a file, returns the file itself.
+    /// Returns one page of a directory after the name `after`, with at most 1,000 entries. For a file,
+    /// returns the file itself.
     pub fn list(
         &self,
         identity: &Identity,
@@ -122,8 +123,9 @@ impl Catalog {
         }
     }
 
-    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first. Users see the entries that they deleted or own, and root sees all. Expiry
-    /// times are capped by the current `undelete_ms`.
+    /// Returns one page of the trash after the entry `after`, with at most 1,000 entries, oldest first. Users
+    /// see the entries that they deleted or own, and root sees all. Expiry times are capped by the current
+    /// `undelete_ms`.
     pub fn list_trash(
         &self,
         identity: &Identity,

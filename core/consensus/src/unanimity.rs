@@ -35,8 +35,8 @@ pub(crate) struct Withheld {
 }
 
 impl RaftNode {
-    /// Processes a message. With `Approval::Unanimous`, a vote or acknowledgement counts only once every voter
-    /// has sent it.
+    /// Processes a message. With `Approval::Unanimous`, a vote or acknowledgement counts only once every
+    /// voter has sent it.
     pub(crate) fn receive(&mut self, mut message: Message, approval: Approval) {
         let raft = &self.node.raft;
         if self.withheld.term != raft.term {

@@ -124,8 +124,8 @@ impl Catalog {
         self.check_new_file_quota(identity, &slot, 0)
     }
 
-    /// Returns the directory entry for a new file. The name must be free or, with `IfExists::Replace`, belong to a file
-    /// that `identity` may remove.
+    /// Returns the directory entry for a new file. The name must be free or, with `IfExists::Replace`, belong
+    /// to a file that `identity` may remove.
     pub(crate) fn file_slot(
         &self,
         identity: &Identity,

@@ -84,8 +84,8 @@ impl Sidecar {
         if self.journaled { None } else { self.unsynced }
     }
 
-    /// Adds the steps that write the sidecar to staging, and sync it if `sync_mode` is `Sync`. Returns the staging
-    /// path.
+    /// Adds the steps that write the sidecar to staging, and sync it if `sync_mode` is `Sync`. Returns the
+    /// staging path.
     pub(crate) fn stage(&self, script: &mut Script, volume: u16, sync_mode: SyncMode) -> DiskPath {
         let path = names::staged_meta(volume, self.cluster, self.sealed.chunk);
         let data = alloc::vec![Bytes::from(self.encode())];

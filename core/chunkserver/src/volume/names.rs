@@ -106,8 +106,8 @@ pub(crate) fn parse_journal(name: &str) -> Option<u64> {
     number_in(name, "journal-", ".log")
 }
 
-/// Returns a path in the quarantine. The number ensures that no file there is ever replaced. With `QuarantineTime::Unlimited`, the
-/// file is never purged.
+/// Returns a path in the quarantine. The number ensures that no file there is ever replaced. With
+/// `QuarantineTime::Unlimited`, the file is never purged.
 pub(crate) fn quarantined(volume: u16, file: &str, number: u64, retention: QuarantineTime) -> DiskPath {
     let suffix = if retention == QuarantineTime::Unlimited { ".keep" } else { "" };
     DiskPath::new(volume, &format!("quarantine/{file}.{number}{suffix}"))

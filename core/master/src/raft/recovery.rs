@@ -164,7 +164,8 @@ impl RaftNode {
         self.acknowledge_checkpoint(view, out);
     }
 
-    /// Restarts recovery from disk. If `source` is `ReceivedCheckpoint`, the received checkpoint replaces the log.
+    /// Restarts recovery from disk. If `source` is `ReceivedCheckpoint`, the received checkpoint replaces the
+    /// log.
     pub(crate) fn restart_recovery(&mut self, source: RecoverFrom, out: &mut Actions) {
         self.leave(out);
         self.membership.awaits = None;

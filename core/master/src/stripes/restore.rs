@@ -113,8 +113,8 @@ impl Stripes {
     }
 
     /// Dissolves a stripe so that its data can be encoded again, unless that would exceed a limit on
-    /// concurrency, space or bandwidth. With `Pacing::IgnoreBandwidth`, the bandwidth limit is ignored, as for any repair.
-    /// Returns whether the stripe is being dissolved.
+    /// concurrency, space or bandwidth. With `Pacing::IgnoreBandwidth`, the bandwidth limit is ignored, as
+    /// for any repair. Returns whether the stripe is being dissolved.
     pub(super) fn dissolve_paced(
         &mut self,
         env: &mut StripeEnv<'_>,

@@ -269,8 +269,8 @@ pub(super) fn terms(view: ReplicaView<'_>, computation: Computation<'_>) -> Opti
     code.factors(output, inputs)?.into_iter().zip(inputs).map(term).collect()
 }
 
-/// Returns the description of a chunk's stripe for a reader. With `StripeDetail::AllShards`, for callers that may
-/// read all files, it includes the locations of all shards.
+/// Returns the description of a chunk's stripe for a reader. With `StripeDetail::AllShards`, for callers that
+/// may read all files, it includes the locations of all shards.
 pub(crate) fn stripe_plan(
     cx: &Context,
     cluster: &mut Cluster,

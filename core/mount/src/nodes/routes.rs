@@ -133,8 +133,8 @@ impl Nodes {
         }
     }
 
-    /// Notes that another client has removed a name. With `KernelDentry::StillCached`, the kernel keeps using it until
-    /// it expires.
+    /// Notes that another client has removed a name. With `KernelDentry::StillCached`, the kernel keeps using
+    /// it until it expires.
     pub(super) fn record_former_name(&mut self, key: DentryKey, dentry: Dentry, dentry_state: KernelDentry) {
         let expiry = self.expiry(dentry);
         let until =

@@ -97,8 +97,8 @@ macro_rules! routes {
         pub enum Routed {
             /// `read_catalog` computes the reply.
             Read(ReadRequest),
-            /// The master logs the `Change` that has the request's name and fields, and the caller's identity.
-            /// It needs no code for this request.
+            /// The master logs the `Change` that has the request's name and fields, and the caller's
+            /// identity. It needs no code for this request.
             Verbatim(VerbatimRequest),
             /// `to_change` converts the request into a `Change`.
             Change(ChangeRequest),
