@@ -110,8 +110,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
             left.shrink_to_fit();
             self.pages.insert(page + 1, Arc::new(right));
             if at >= middle {
-                page = page + 1;
-                at = at - middle;
+                page += 1;
+                at -= middle;
             }
         }
         Arc::make_mut(&mut self.pages[page]).insert(at, entry);

@@ -27,9 +27,8 @@ pub(crate) fn conf_change(op: u8, payload: &[u8]) -> Option<ConfChange> {
         MembershipChange::RoleAssigned { master, votes: false } => (ConfChangeType::AddLearnerNode, master),
         MembershipChange::Gone { master } => (ConfChangeType::RemoveNode, master),
     };
-    let mut change = ConfChange::default();
-    change.node_id = master;
-    change.context = encode_record(op, payload).into();
+    let context = encode_record(op, payload).into();
+    let mut change = ConfChange { node_id: master, context, ..ConfChange::default() };
     change.set_change_type(kind);
     Some(change)
 }
@@ -50,9 +49,7 @@ pub(crate) fn from_raft_entry(entry: &eraftpb::Entry) -> Entry {
 }
 
 pub(crate) fn to_raft_entry(entry: &Entry) -> eraftpb::Entry {
-    let mut raft_entry = eraftpb::Entry::default();
-    raft_entry.index = entry.index;
-    raft_entry.term = entry.term;
+    let mut raft_entry = eraftpb::Entry { index: entry.index, term: entry.term, ..Default::default() };
     match conf_change(entry.op, &entry.payload) {
         Some(change) => {
             raft_entry.set_entry_type(EntryType::EntryConfChange);

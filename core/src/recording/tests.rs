@@ -88,6 +88,7 @@ fn recording(rng: &mut Rng) -> (Vec<Entry>, Vec<u8>) {
     (entries, file)
 }
 
+#[expect(clippy::print_stdout, reason = "a failing test shows its last seed")]
 fn for_each_seed(check: impl Fn(&mut Rng, Vec<Entry>, Vec<u8>)) {
     for seed in 0..SEEDS {
         std::println!("seed {seed}");

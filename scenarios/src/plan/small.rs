@@ -137,7 +137,7 @@ fn draw_shape(rng: &mut Rng, choices: &Choices, has_mounts: bool) -> Shape {
     // The run cannot end before the uploads and packs of its dead clients have expired.
     if !has_mounts {
         shape.master.upload_expiry_ms = 2_000;
-        shape.client.keep_upload_ms = shape.client.keep_upload_ms / 2;
+        shape.client.keep_upload_ms /= 2;
     }
     shape.chunkserver.quarantine_ms /= 2;
     if reclaims_at_once(choices) {
@@ -202,8 +202,8 @@ fn draw_faults(rng: &mut Rng, choices: &Choices, shape: &Shape) -> (Vec<Injectio
     }
     let factor = if choices.has(Feature::ShippedTimeouts) { SHIPPED_TIME_FACTOR } else { 1 };
     for injection in &mut injections {
-        injection.at_ms = injection.at_ms * factor;
-        injection.for_ms = injection.for_ms * factor;
+        injection.at_ms *= factor;
+        injection.for_ms *= factor;
     }
     let ends = injections.iter().map(|injection| injection.at_ms + injection.for_ms + grace_ms);
     let chaos_ms = ends.fold(window_ms, u64::max).min(super::CHAOS_MS);

@@ -388,7 +388,7 @@ impl ChunkTable {
             self.sharers.remove(&key);
         }
         chunk.is_partially_referenced = true;
-        chunk.refs = chunk.refs * length;
+        chunk.refs *= length;
         self.put(id, &chunk);
     }
 

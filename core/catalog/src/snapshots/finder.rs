@@ -202,7 +202,7 @@ impl Catalog {
         if let Owner::Upload(upload) = entry.owner {
             let path = self.upload(upload).map_or_else(String::new, |upload| upload.path.clone());
             listed_users.push(ChunkUser { kind: UserKind::Upload, path, bytes: length });
-            count = count + 1;
+            count += 1;
             needed = length;
         }
         ChunkUsers { length, replicas: entry.replicas(), needed, users: listed_users, count, group: None }

@@ -27,8 +27,8 @@ impl Fixture {
             } else {
                 (entry.length * u64::from(is_counted), 1, 0)
             };
-            bytes = bytes + below.0;
-            files = files + below.1;
+            bytes += below.0;
+            files += below.1;
             directories = directories + below.2 + u64::from(entry.directory);
         }
         let stored = self.catalog.counters(directory).unwrap();

@@ -70,7 +70,7 @@ impl Leaf {
             key.truncate(entry.shared);
             key.extend_from_slice(rest);
             at = entry.value.end;
-            entries = entries + 1;
+            entries += 1;
         }
         Some((leaf, entries))
     }

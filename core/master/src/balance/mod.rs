@@ -181,7 +181,7 @@ impl Balancer {
                 deferred.get_or_insert(chunk);
             }
             last = Some(chunk);
-            examined = examined + 1;
+            examined += 1;
             if env.cluster.is_spent(work) {
                 break;
             }

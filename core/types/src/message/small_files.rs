@@ -48,7 +48,7 @@ impl SmallFiles {
                         && last.replicas == extent.replicas =>
                 {
                     // An open chunk is described as ending with the extent.
-                    last.length = last.length + length;
+                    last.length += length;
                     last.chunk = extent.chunk;
                 }
                 _ => {

@@ -274,7 +274,7 @@ async fn diff_and_restore(calls: &Calls, report: &mut Report) -> Result<()> {
             let request =
                 MasterRequest::DiffSnapshots { path: TREE.into(), from: "0".into(), to: None, after };
             let MasterReply::Differences { differences, next } = calls.request(request).await? else { break };
-            lines = lines + differences.len();
+            lines += differences.len();
             after = next;
             if next.is_none() {
                 break;

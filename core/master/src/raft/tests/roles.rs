@@ -72,7 +72,7 @@ impl Node {
 
     fn begin_term(&mut self, leads: bool) {
         let mut script = self.raft.get();
-        script.raft_status.term = script.raft_status.term + 1;
+        script.raft_status.term += 1;
         script.raft_status.leads = leads;
         script.append(0, Bytes::new());
         script.proposed.clear();

@@ -177,7 +177,7 @@ impl CompactionFixture {
         let mut moved = 0;
         for _ in 0..pages {
             let (bytes, next) = self.compact_page(after);
-            moved = moved + bytes;
+            moved += bytes;
             after = next;
             if next.is_none() {
                 break;

@@ -107,7 +107,7 @@ fn steps_without_encoding(packs: usize, total_mib: u64, free_mib: u64) -> usize 
         }
         assert_eq!((f.move_extents(&parts).len(), time), (2, 0));
         after = next;
-        steps = steps + 1;
+        steps += 1;
     }
 }
 

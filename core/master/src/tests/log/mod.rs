@@ -335,7 +335,7 @@ fn start_on_a_full_disk(disk: MemoryDisk) -> (Rig, usize) {
             rig.step_disk();
             continue;
         }
-        full = full + 1;
+        full += 1;
         tried = true;
         rig.fail_disk(DiskError::NoSpace);
         let request = rig.send_request(stat("/kept"));

@@ -220,7 +220,7 @@ impl Trial<'_> {
             let is_unchanged = running.is_some_and(|running| {
                 running.state == recovered.state && running.version == recovered.version
             }) && !recovery.was_at_risk(recovered.volume_index, &path);
-            if !is_unchanged && !has_sealed_bytes(&recovery, &recovered, &path) {
+            if !is_unchanged && !has_sealed_bytes(recovery, &recovered, &path) {
                 return Err(format!(
                     "would claim {} {}, but has different bytes",
                     recovered.chunk, recovered.version
