@@ -87,6 +87,7 @@ pub(crate) fn replay(out: &mut impl Write, args: &ReplayArgs) -> Result<()> {
         let finding =
             step.finding.as_ref().filter(|finding| problems.is_empty() || **finding != Finding::Violation);
         let problem = finding.map(|finding| format!("step {} at {}: {finding}", step.number, step.now));
+        printer.trace.locate_file(replay.catalog());
         printer.add(out, step)?;
         if let Some(problem) = problem {
             printer.print_last_steps(out)?;

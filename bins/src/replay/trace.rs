@@ -9,9 +9,11 @@ use std::io::{self, Write};
 use cairn_common::text::escaped;
 use cairn_core::id::{Address, ChunkId, ConnId, OpId, Peer, RequestId, UploadId};
 use cairn_core::machine::{Effect, Input, Level};
+use cairn_core::master::catalog::{Catalog, as_root};
 use cairn_core::master::peer_messages::Envelope;
 use cairn_core::master::{MasterCall, MasterCallReply};
 use cairn_core::message::{FromServer, MasterReply, MasterRequest, Message};
+use cairn_core::path::numbered;
 use cairn_core::trace::DiskLine;
 use cairn_trace::subject::{chunk_of_message, chunk_of_reply, chunks_in};
 use cairn_trace::{TraceFilters, describe_message, is_between};
@@ -34,6 +36,9 @@ pub(super) struct Trace {
     requests: HashMap<Peer, HashMap<RequestId, About>>,
     /// The disk operations in flight, for the lines of their completions.
     disk_requests: HashMap<OpId, (String, About)>,
+    /// How a request's `Debug` form names the selected file: by its path, by its id, or by a path that
+    /// starts at the id of an ancestor, as mounts do.
+    file_mentions: Vec<String>,
     file_uploads: HashSet<UploadId>,
     file_chunks: HashSet<ChunkId>,
     /// The subjects that any line was about.
@@ -62,11 +67,25 @@ impl Trace {
             names: HashMap::new(),
             requests: HashMap::new(),
             disk_requests: HashMap::new(),
+            file_mentions: Vec::new(),
             file_uploads: HashSet::new(),
             file_chunks: HashSet::new(),
             seen: About::default(),
             has_seen_node: false,
         }
+    }
+
+    /// Looks up the ids that the selected file and its ancestors have now.
+    pub(super) fn locate_file(&mut self, catalog: &Catalog) {
+        let Some(file) = &self.filters.file else { return };
+        let path = if file == "/" { file } else { file.trim_end_matches('/') };
+        let id_of = |path| catalog.resolve_path(&as_root(), path).ok();
+        let below_ancestors = path
+            .match_indices('/')
+            .filter_map(|(end, _)| Some(numbered(id_of(&path[..end.max(1)])?) + &path[end..]));
+        let paths = below_ancestors.chain([path.to_owned()]).chain(id_of(path).map(numbered));
+        self.file_mentions = paths.map(|path| format!("{path:?}")).collect();
+        self.file_mentions.extend(id_of(path).map(|id| format!("{id:?}")));
     }
 
     /// Takes note of a step that is not printed.
@@ -244,7 +263,10 @@ impl Trace {
         };
         let mut about = self.about_chunk(chunk);
         about.file |= upload.is_some_and(|upload| self.file_uploads.contains(&upload));
-        about.file |= self.filters.file.as_deref().is_some_and(|file| request.paths().contains(&file));
+        if !self.file_mentions.is_empty() {
+            let text = format!("{request:?}");
+            about.file |= self.file_mentions.iter().any(|mention| text.contains(mention));
+        }
         about
     }
 

@@ -5,6 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 use crate::config::{ConfigError, RecordOptions};
 
@@ -13,6 +16,8 @@ const MIN_LIMIT_BYTES: u64 = 1024 * 1024;
 const MIN_ROOM_BYTES: u64 = 128 * 1024;
 /// Each file counts as at least this fraction of the limit, so that a crash loop cannot use up the inodes.
 const MAX_FILES: u64 = 1_000;
+/// How long each access to the recording's disk may delay a master's start.
+const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new, empty recording.
 pub(super) struct RecordingFile {
@@ -22,8 +27,22 @@ pub(super) struct RecordingFile {
     pub(super) room_bytes: u64,
 }
 
-/// Checks that a master with the directory `data` can record as requested.
+/// Runs `work` on another thread, and gives up if the recording's disk keeps it waiting.
+fn unless_hung<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let (sender, receiver) = mpsc::channel();
+    thread::Builder::new().name("recorder".into()).spawn(move || drop(sender.send(work()))).ok()?;
+    receiver.recv_timeout(HANG_TIMEOUT).ok()
+}
+
+/// Checks that a master with the directory `data` can record as requested. A hung disk is no error, because
+/// the master can start without a recording.
 pub(crate) fn check_options(options: &RecordOptions, data: &Path) -> Result<(), ConfigError> {
+    let options = options.clone();
+    let data = data.to_owned();
+    unless_hung(move || check(&options, &data)).unwrap_or(Ok(()))
+}
+
+fn check(options: &RecordOptions, data: &Path) -> Result<(), ConfigError> {
     if options.limit_bytes < MIN_LIMIT_BYTES {
         return Err(ConfigError::Value { key: "--record-limit", what: "must be at least 1MiB".into() });
     }
@@ -73,6 +92,12 @@ pub fn recordings(file: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Creates the next recording, unless the earlier ones have reached the limit.
 pub(super) fn create(options: &RecordOptions) -> io::Result<Option<RecordingFile>> {
+    let options = options.clone();
+    let hung = || Err(io::Error::new(ErrorKind::TimedOut, "its disk does not respond"));
+    unless_hung(move || create_next(&options)).unwrap_or_else(hung)
+}
+
+fn create_next(options: &RecordOptions) -> io::Result<Option<RecordingFile>> {
     let numbers = numbers(&options.file)?;
     let counted_bytes = |number: &u64| {
         let length = fs::metadata(numbered(&options.file, *number)).map_or(0, |metadata| metadata.len());

@@ -2,6 +2,7 @@
 //! to the file. A recording with a gap could not be replayed, so any obstacle ends it.
 
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -52,7 +53,10 @@ impl SharedQueue {
         let mut queue = lock(&self.queue);
         queue.ending.get_or_insert(ending);
         self.changed.notify_all();
-        drop(self.changed.wait_timeout_while(queue, CLOSE_TIMEOUT, |queue| !queue.is_closed));
+        let waited = self.changed.wait_timeout_while(queue, CLOSE_TIMEOUT, |queue| !queue.is_closed);
+        if waited.is_ok_and(|(_, wait)| wait.timed_out()) {
+            tracing::warn!("the recording lacks its last inputs, because its disk does not respond");
+        }
     }
 
     /// Waits for the next write, and exchanges the queued records with the empty `buffer`.
@@ -78,7 +82,7 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts a new recording. Lack of room is only a warning, because it must not keep a master from
+    /// Starts a new recording. A full or hung disk is only a warning, because it must not keep a master from
     /// starting.
     pub(crate) fn start(options: &RecordOptions, setup: &Setup) -> io::Result<Option<Recorder>> {
         let name = options.file.display();
@@ -91,7 +95,12 @@ impl Recorder {
                 );
                 return Ok(None);
             }
-            Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::TimedOut
+                ) =>
+            {
                 tracing::warn!("not recording: {name}: {error}");
                 return Ok(None);
             }
@@ -180,6 +189,9 @@ fn write(
             }
             if rustix::fs::fstatvfs(&*file).is_ok_and(|space| is_almost_full(&space)) {
                 break 'writing Ending::DiskFull;
+            }
+            if file.metadata().is_ok_and(|found| found.nlink() == 0 || found.len() < framer.length()) {
+                return Err(io::Error::other("it was deleted or truncated"));
             }
             file.write_all(&framer.records(piece))?;
         }

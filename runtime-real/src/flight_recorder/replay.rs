@@ -9,6 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use cairn_consensus::Member;
 use cairn_core::invariant::violation_count;
 use cairn_core::machine::{Effect, Effects, Input, Machine, WakeReason};
+use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{Master, MasterCall, MasterCallReply};
 use cairn_core::recording::{Decoder, Ending, Entry, RecordingError, Setup, build_name};
 use cairn_core::time::Time;
@@ -135,6 +136,11 @@ impl<R: Read> Replay<R> {
         Replay::with_machine(file, accepted, |setup| {
             Master::new(setup.clone().with_consensus(Box::new(Member::new(setup.seed))))
         })
+    }
+
+    /// The master's catalog after the last step.
+    pub fn catalog(&self) -> &Catalog {
+        self.machine.catalog()
     }
 }
 

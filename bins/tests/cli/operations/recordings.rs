@@ -90,6 +90,28 @@ fn trace_of_a_recording_has_the_simulators_filters() {
 }
 
 #[test]
+fn file_filter_finds_requests_by_id() {
+    let mut cluster = recorded_cluster();
+    with_client(&cluster, "root", async |client| {
+        let root = client.stat("/").await.unwrap().node;
+        let file = client.stat(&format!("{}/second", cairn_core::path::numbered(root))).await.unwrap().node;
+        client.master(MasterRequest::StatFile { file }).await.unwrap();
+    });
+    cluster.master_daemon.terminate();
+    let trace = |file| replay(&cluster, &["recording", "--file", file]).ok();
+    assert_contains_all(&trace("/second/"), &["Stat path=\"\\0file-", "StatFile"]);
+    assert!(!trace("/first").contains("/second"));
+}
+
+#[test]
+fn master_stops_recording_to_a_deleted_file() {
+    let cluster = recorded_cluster();
+    fs::remove_file(cluster.home().join("recording")).unwrap();
+    cluster.master_daemon.await_log("it was deleted or truncated");
+    cluster.cairn(&["mkdir", "/after"]).ok();
+}
+
+#[test]
 fn master_serves_after_its_recording_has_reached_the_limit() {
     let mut cluster = Daemons::start(1);
     cluster.master_daemon.restart_with(&["--record", "recording", "--record-limit", "1MiB"]);
