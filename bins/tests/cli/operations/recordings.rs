@@ -1,5 +1,7 @@
 //! Recordings of real masters, their replay, and the dumps of a daemon that panics.
 
+use cairn_core::message::MasterRequest;
+
 use super::*;
 
 fn replay(home: &impl Home, arguments: &[&str]) -> Finished {
