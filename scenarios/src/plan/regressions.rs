@@ -104,8 +104,12 @@ mod tests {
     fn variations_cover_most_regression_plans_and_differ() {
         let plans: Vec<Plan> = (0..1_000).map(draw).collect();
         assert!(plans.iter().all(|plan| plan.check() == Ok(()) && plan.is_survivable()));
-        let workloads: BTreeSet<String> = plans.iter().map(|plan| format!("{:?}", plan.users)).collect();
-        assert!(workloads.len() * 10 > FILES.len() * 9, "{} of {}", workloads.len(), FILES.len());
+        // Several regression plans have the same users.
+        let workloads =
+            |plans: &[Plan]| BTreeSet::from_iter(plans.iter().map(|plan| format!("{:?}", plan.users)));
+        let stored = workloads(&WEIGHTED_PLANS);
+        let drawn = workloads(&plans).intersection(&stored).count();
+        assert!(drawn * 10 > stored.len() * 9, "{drawn} of {}", stored.len());
         let injections: BTreeSet<String> =
             plans.iter().map(|plan| format!("{:?}", plan.injections)).collect();
         assert!(injections.len() > 150, "{}", injections.len());

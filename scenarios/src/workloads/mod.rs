@@ -1,4 +1,4 @@
-//! The workloads that need the simulator. The others are in the crate [`workload`](crate::workload).
+//! The workloads that need the simulator. The others are in the crate `workload`.
 
 pub(crate) mod file_system;
 pub mod hosts;
