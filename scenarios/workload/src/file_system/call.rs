@@ -365,7 +365,7 @@ pub struct MirrorSettings {
     pub batch_entries: u8,
     /// A name to leave out at every depth, or `*`.
     pub exclude: Option<String>,
-    /// The mirror pauses after this many calls of its client, while the attempts in [`Attempt::meanwhile`]
+    /// The mirror pauses after this many calls of its client, while the attempts in `Attempt::meanwhile`
     /// are made.
     pub pause_after: Option<u16>,
     /// The paused mirror never continues.
