@@ -21,7 +21,7 @@ impl Replaced {
         for Xattr { name, value } in xattrs.into_iter().flatten() {
             cluster.set_xattr(new.node, name, Some(value)).await?;
         }
-        old.mode = old.mode & 0o1777;
+        old.mode &= 0o1777;
         old.modified = new.modified;
         old.modified_ns = new.modified_ns;
         if !(cluster.copy_attributes(&old, &new).await? && are_xattrs_kept) {

@@ -38,7 +38,7 @@ impl Open {
             let bytes = self.peek(at).await?;
             let (head, tail) = buffer.split_at_mut(bytes.len().min(buffer.len()));
             head.copy_from_slice(&bytes[..head.len()]);
-            at = at + head.len() as u64;
+            at += head.len() as u64;
             buffer = tail;
         }
         Ok(())
