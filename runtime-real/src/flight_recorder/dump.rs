@@ -4,11 +4,12 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, openat, unlinkat};
 
+use super::timeout::run_with_timeout;
 use crate::directory::DataDir;
 
 /// The number of dumps in a directory.
@@ -36,15 +37,11 @@ pub(super) fn write(directories: &[Arc<DataDir>], text: String) {
 }
 
 fn write_with_timeout(directory: Arc<DataDir>, text: Arc<String>) -> io::Result<PathBuf> {
-    let (sender, written) = mpsc::channel();
-    std::thread::Builder::new().name("dump".into()).spawn(move || {
+    run_with_timeout("dump", WRITE_TIMEOUT, move || {
         cairn_node::console::ignore_file_size_limit();
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let result = write_to(&directory, &text, now_ms);
-        // The receiver may have given up.
-        let _ = sender.send(result);
-    })?;
-    written.recv_timeout(WRITE_TIMEOUT).map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        write_to(&directory, &text, now_ms)
+    })?
 }
 
 pub(super) fn write_to(directory: &DataDir, text: &str, now_ms: u64) -> io::Result<PathBuf> {

@@ -5,10 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
+use super::timeout::run_with_timeout;
 use crate::config::{ConfigError, RecordOptions};
 
 const MIN_LIMIT_BYTES: u64 = 1024 * 1024;
@@ -27,19 +26,12 @@ pub(super) struct RecordingFile {
     pub(super) room_bytes: u64,
 }
 
-/// Runs `work` on another thread, and gives up if the recording's disk keeps it waiting.
-fn unless_hung<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let (sender, receiver) = mpsc::channel();
-    thread::Builder::new().name("recorder".into()).spawn(move || drop(sender.send(work()))).ok()?;
-    receiver.recv_timeout(HANG_TIMEOUT).ok()
-}
-
 /// Checks that a master with the directory `data` can record as requested. A hung disk is no error, because
 /// the master can start without a recording.
 pub(crate) fn check_options(options: &RecordOptions, data: &Path) -> Result<(), ConfigError> {
     let options = options.clone();
     let data = data.to_owned();
-    unless_hung(move || check(&options, &data)).unwrap_or(Ok(()))
+    run_with_timeout("recorder", HANG_TIMEOUT, move || check(&options, &data)).unwrap_or(Ok(()))
 }
 
 fn check(options: &RecordOptions, data: &Path) -> Result<(), ConfigError> {
@@ -93,8 +85,8 @@ pub fn recordings(file: &Path) -> io::Result<Vec<PathBuf>> {
 /// Creates the next recording, unless the earlier ones have reached the limit.
 pub(super) fn create(options: &RecordOptions) -> io::Result<Option<RecordingFile>> {
     let options = options.clone();
-    let hung = || Err(io::Error::new(ErrorKind::TimedOut, "its disk does not respond"));
-    unless_hung(move || create_next(&options)).unwrap_or_else(hung)
+    let hung = |_| Err(io::Error::new(ErrorKind::TimedOut, "its disk does not respond"));
+    run_with_timeout("recorder", HANG_TIMEOUT, move || create_next(&options)).unwrap_or_else(hung)
 }
 
 fn create_next(options: &RecordOptions) -> io::Result<Option<RecordingFile>> {

@@ -14,6 +14,7 @@ mod summaries;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod timeout;
 
 pub(crate) use files::check_options;
 pub use files::recordings;
