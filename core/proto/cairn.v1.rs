@@ -221,7 +221,7 @@ pub struct Piece {
 pub struct Edit {
     #[prost(
         oneof = "edit::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203, 204"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203, 204, 205"
     )]
     pub body: ::core::option::Option<edit::Body>,
 }
@@ -348,6 +348,14 @@ pub mod edit {
         #[prost(message, optional, tag = "5")]
         pub piece: ::core::option::Option<super::Piece>,
     }
+    /// Releases the lease of a stream, so that the following edits can store its data. Requires feature level 9.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CloseStream {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(uint64, tag = "2")]
+        pub term: u64,
+    }
     /// Rejects the following edits of the file unless they fit its quotas together. Requires feature level 8.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Admit {
@@ -391,6 +399,8 @@ pub mod edit {
         SetAttributes(SetAttributes),
         #[prost(message, tag = "204")]
         Admit(Admit),
+        #[prost(message, tag = "205")]
+        CloseStream(CloseStream),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2275,6 +2285,62 @@ pub struct ReleaseTailRequest {
     #[prost(uint64, tag = "3")]
     pub term: u64,
 }
+/// Requires feature level 9, as do the next two.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStreamRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(enumeration = "StreamOpening", tag = "3")]
+    pub opening: i32,
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+    #[prost(message, optional, tag = "5")]
+    pub options: ::core::option::Option<StorageOptions>,
+    /// The pack with which the lease ends.
+    #[prost(uint64, tag = "6")]
+    pub holder: u64,
+    /// A random number whose highest bit is set.
+    #[prost(uint64, tag = "7")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseStreamRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    /// 0 fences the current writer.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloseStreamReply {
+    #[prost(oneof = "close_stream_reply::Outcome", tags = "1, 2, 15")]
+    pub outcome: ::core::option::Option<close_stream_reply::Outcome>,
+}
+/// Nested message and enum types in `CloseStreamReply`.
+pub mod close_stream_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Status(super::FileStatus),
+        /// The file was deleted.
+        #[prost(message, tag = "2")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConcatIntoRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// The target, followed by the sources.
+    #[prost(string, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBadReplicaRequest {
     #[prost(message, optional, tag = "1")]
@@ -3736,6 +3802,9 @@ pub struct WriteAccess {
     /// A client holds the file open for writing, or is its exclusive appender. Listings set only this field.
     #[prost(bool, tag = "5")]
     pub has_writer: bool,
+    /// The file has an exclusive appender or a stream, or the tail of a fenced stream is not sealed yet.
+    #[prost(bool, tag = "6")]
+    pub has_exclusive_writer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -5139,7 +5208,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 310, 311, 312, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5203,6 +5272,12 @@ pub mod master_request {
         TakeTail(super::TakeTailRequest),
         #[prost(message, tag = "28")]
         ReleaseTail(super::ReleaseTailRequest),
+        #[prost(message, tag = "310")]
+        OpenStream(super::OpenStreamRequest),
+        #[prost(message, tag = "311")]
+        CloseStream(super::CloseStreamRequest),
+        #[prost(message, tag = "312")]
+        ConcatInto(super::ConcatIntoRequest),
         #[prost(message, tag = "29")]
         CreateFile(super::CreateFileRequest),
         #[prost(message, tag = "30")]
@@ -5683,6 +5758,35 @@ impl FeedEventKind {
             "FEED_EVENT_KIND_RENAME" => Some(Self::Rename),
             "FEED_EVENT_KIND_DELETE" => Some(Self::Delete),
             "FEED_EVENT_KIND_RESCAN" => Some(Self::Rescan),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StreamOpening {
+    Create = 0,
+    Replace = 1,
+    Append = 2,
+}
+impl StreamOpening {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Create => "STREAM_OPENING_CREATE",
+            Self::Replace => "STREAM_OPENING_REPLACE",
+            Self::Append => "STREAM_OPENING_APPEND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STREAM_OPENING_CREATE" => Some(Self::Create),
+            "STREAM_OPENING_REPLACE" => Some(Self::Replace),
+            "STREAM_OPENING_APPEND" => Some(Self::Append),
             _ => None,
         }
     }

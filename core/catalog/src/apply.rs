@@ -16,6 +16,7 @@ use super::xattrs::SetXattr;
 use super::{Applied, Catalog, Event};
 use crate::command::{Change, Command};
 use crate::drain::DrainState;
+use crate::files::streams::Lease;
 use crate::reclaim::Disposal;
 use crate::snapshots::TakenBy;
 use cairn_core_types::error::MasterError;
@@ -108,6 +109,9 @@ impl Catalog {
         if let Change::GrantTail { identity, file, .. } = change {
             self.clear_set_id_for_append(identity, *file, at);
             self.clear_capability(*file);
+        }
+        if let (&Change::OpenStream { holder, term, .. }, MasterReply::Status(status)) = (change, &reply) {
+            self.grant_lease(status.node, Lease { holder, term });
         }
         events.extend(restricted.map(Event::PermissionsChanged));
         if let (Change::Edit { pack, edits, .. }, MasterReply::Edited { edits: results }) = (change, &reply) {
@@ -242,6 +246,8 @@ impl Catalog {
             Plan::SealTail(file, plan) => return self.commit_seal_tail(file, &plan, at, events),
             Plan::TakeTail(file) => return self.commit_take_tail(file),
             Plan::ReleaseTail(file) => self.commit_release_tail(file),
+            Plan::CloseStream(identity, file) => return self.commit_close_stream(identity, file, events),
+            Plan::ConcatInto(plan) => return self.commit_concat_into(&plan, at, events),
             Plan::EnableRangeTokens => self.range_tokens = true,
             Plan::Lead(term) => self.term = term,
             Plan::SetMaster(master, master_entry) => {

@@ -53,9 +53,9 @@ impl Catalog {
         self.holds.of(file).next().is_some()
     }
 
-    /// Whether any client holds a file open for writing, or is its exclusive appender.
+    /// Whether any client holds a file open for writing, or is its exclusive writer.
     pub(super) fn has_writer(&self, file: FileId) -> bool {
-        self.holds.of(file).any(|(_, bits)| bits & WRITE != 0) || self.tails.exclusive_writer(file).is_some()
+        self.holds.of(file).any(|(_, bits)| bits & WRITE != 0) || self.exclusive_writer(file).is_some()
     }
 
     /// Whether a deleted file is retained only until its last hold ends.
@@ -63,9 +63,11 @@ impl Catalog {
         self.trash.of_node(file).is_some_and(|(_, deleted)| deleted.expires == NEVER)
     }
 
-    /// Whether `identity` has a hold on a file with the permission bits `needs`. Root may use every hold.
+    /// Whether `identity` has a hold or a lease on a file with the permission bits `needs`. Root may use
+    /// every one.
     pub(super) fn holds_file(&self, identity: &Identity, file: FileId, needs: u16) -> bool {
-        self.holds.of(file).any(|(holder, bits)| {
+        let lease = self.leases.of(file).map(|lease| (lease.holder, WRITE));
+        self.holds.of(file).chain(lease).any(|(holder, bits)| {
             permission::is_root(identity) || bits & needs == needs && self.pack_of(identity, holder).is_ok()
         })
     }

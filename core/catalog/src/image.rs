@@ -13,6 +13,7 @@ use super::files::chunks::ChunkTable;
 use super::files::packs::Packs;
 use super::files::snapshot_only::SnapshotOnly;
 use super::files::strays::UnconfirmedReleases;
+use super::files::streams::Leases;
 use super::files::stripes::Stripes;
 use super::files::tails::Tails;
 use super::files::uploads::Uploads;
@@ -53,7 +54,7 @@ use cairn_core_types::time::UnixMs;
 ///   from level 8.
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are
 ///   any.
-/// - 12: [`Lifecycles`], and the [`Origins`] of standbys.
+/// - 12: [`Lifecycles`], the [`Origins`] of standbys, and the [`Leases`] of streams.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -137,7 +138,7 @@ impl Catalog {
             rest.extend(codec::encode(&(&self.feeds, &self.standbys)));
         }
         if self.image_version() >= 12 {
-            rest.extend(codec::encode(&(&self.lifecycles, &self.origins)));
+            rest.extend(codec::encode(&(&self.lifecycles, &self.origins, &self.leases)));
         }
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
@@ -230,7 +231,7 @@ impl Catalog {
         let mut evicted = None;
         let mut early_deletions = EarlyDeletions::default();
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
-        let (mut lifecycles, mut origins) = <(Lifecycles, Origins)>::default();
+        let (mut lifecycles, mut origins, mut leases) = <(Lifecycles, Origins, Leases)>::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -285,8 +286,17 @@ impl Catalog {
                 if version == 9 {
                     base = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 12 {
-                    (base, unconfirmed, evicted, early_deletions, feeds, standbys, lifecycles, origins) =
-                        codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
+                    (
+                        base,
+                        unconfirmed,
+                        evicted,
+                        early_deletions,
+                        feeds,
+                        standbys,
+                        lifecycles,
+                        origins,
+                        leases,
+                    ) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
                         codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
@@ -346,6 +356,7 @@ impl Catalog {
         delegations.index(&mut namespace);
         revoked.index(&mut namespace);
         locks.index();
+        leases.index();
         let ((cluster, epoch, applied, latest, rules), term, masters, principals) = head;
         chunks.snapshot_only.now = applied;
         (rules.level <= levels::LATEST).then_some(Catalog {
@@ -372,6 +383,7 @@ impl Catalog {
             locks,
             holds,
             delegations,
+            leases,
             revoked,
             allowances,
             quotas,

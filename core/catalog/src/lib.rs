@@ -130,7 +130,7 @@ pub enum Event {
     /// The storage class of a file or directory has changed.
     ClassSet(FileId),
     /// The mode, owner or group of a file with an open tail has changed, or that of a directory that may be
-    /// above such a file.
+    /// above such a file. Or the file's exclusive writer was fenced.
     PermissionsChanged(FileId),
     /// The class or replication target of these chunks has changed.
     TargetsChanged(Vec<ChunkId>),
@@ -219,6 +219,7 @@ pub struct Catalog {
     packs: Packs,
     locks: Locks,
     holds: holds::Holds,
+    leases: files::streams::Leases,
     delegations: Delegations,
     revoked: Revoked,
     allowances: delegations::Allowances,
@@ -366,6 +367,9 @@ impl Catalog {
         }
         if !self.origins.is_empty() {
             self.origins.hash(&mut hasher);
+        }
+        if !self.leases.is_empty() {
+            self.leases.hash(&mut hasher);
         }
         if !self.lifecycles.is_empty() {
             self.lifecycles.hash(&mut hasher);

@@ -168,6 +168,12 @@ impl Catalog {
     }
 
     fn check_edit_level(&self, edits: &[Edit]) -> Result<(), MasterError> {
+        if self.rules.level < levels::STREAMS
+            && edits.iter().any(|edit| matches!(edit, Edit::CloseStream { .. }))
+        {
+            let message = "streams are not supported until all masters are upgraded";
+            return Err(MasterError::InvalidArgument(message.into()));
+        }
         if self.rules.level < levels::DURABILITY
             && edits.iter().any(|edit| matches!(edit, Edit::Admit { .. }))
         {

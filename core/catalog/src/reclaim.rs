@@ -51,6 +51,7 @@ impl Catalog {
                 }
                 Kind::Directory(_) | Kind::Special(..) | Kind::HardLink(_) => {}
             }
+            self.leases.remove(cursor);
             if let Some(tail) = self.tails.erase(cursor) {
                 references.push((tail, Owner::File(cursor), 0));
             }

@@ -163,6 +163,10 @@ pub(super) enum Origin {
     Flushed { pack: u64, sent: Time },
     /// A pack is being ended because its edits got no response.
     PackEnded(u64),
+    /// The session of streams with this number is being begun or renewed.
+    Session(u64),
+    /// A stream acquires or releases its file.
+    Stream(HandleId),
     /// The client is refreshing its list of masters.
     Masters,
     /// A best-effort request whose response is ignored.

@@ -98,6 +98,8 @@ pub(super) struct Appender {
     batch: Option<Batch>,
     phase: Phase,
     attempt: u32,
+    /// The file offset at which the latest tail is full.
+    tail_end: u64,
     /// The number of consecutive tails that stored nothing.
     empty_tails: u32,
     close_call: Option<CallId>,
@@ -176,6 +178,12 @@ impl Appender {
         self.waiting.push_back(Record { call, bytes, expected });
         self.pump(cx);
         Ok(())
+    }
+
+    /// Returns the length of the largest record at the file offset `length` that leaves no gap in a chunk.
+    pub(super) fn room_at(&self, length: u64) -> u64 {
+        let rest_of_tail = self.tail_end.checked_sub(length).filter(|rest| *rest > 0);
+        rest_of_tail.unwrap_or(self.target.chunk_bytes).min(MAX_BATCH)
     }
 
     pub(super) fn on_flush(&mut self, cx: &mut Context<'_>, call: CallId) {

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use self::outcome::outcome;
 use self::parts::{Part, parts_of};
+pub(crate) use self::small_files::MAX_SMALL_FILE_BYTES;
 use self::small_files::became_secure;
 use super::action::{Context, Origin, Requester, unexpected};
 use super::appender::Appender;
@@ -73,7 +74,7 @@ pub(super) struct PackEnv<'a> {
 }
 
 impl PackEnv<'_> {
-    fn with_appender<T>(
+    pub(super) fn with_appender<T>(
         &mut self,
         handle: HandleId,
         step: impl FnOnce(&mut Appender, &mut Context<'_>) -> T,

@@ -22,6 +22,7 @@ pub mod mirror;
 mod reader;
 mod requests;
 mod retry;
+mod streams;
 mod suspects;
 #[cfg(test)]
 mod tests;
@@ -39,10 +40,10 @@ use serde::{Deserialize, Serialize};
 
 use cairn_core_types::config::ClientConfig;
 use cairn_core_types::error::{ClientError, MasterError};
-use cairn_core_types::id::{Address, ChunkId, FileId, HandleId, UploadId};
+use cairn_core_types::id::{Address, ChunkId, ExclusiveWriter, FileId, HandleId, UploadId};
 use cairn_core_types::message::{
     FilePlan, FileStatus, Identity, MasterReply, MasterRequest, PackKey, Replaces, StorageOptions,
-    WriteAccess,
+    StreamOpening, WriteAccess,
 };
 use cairn_core_types::time::{UnixMs, UnixNs};
 
@@ -93,8 +94,8 @@ pub enum ClientRequest {
         data: Bytes,
     },
     /// Waits until all data is committed and sealed, and makes the file visible. →
-    /// [`ClientResponse::Status`]. For a file open for appends, waits for all records. →
-    /// [`ClientResponse::Done`]
+    /// [`ClientResponse::Status`]. For a file open for appends, waits for all records, and for a stream also
+    /// for the seal. → [`ClientResponse::Done`]
     Close {
         /// From `Created` or `Appending`.
         handle: HandleId,
@@ -202,6 +203,16 @@ pub enum ClientRequest {
         /// Storage options, as in `Create`.
         options: StorageOptions,
     },
+    /// Opens a file as its only writer. The handle takes `Write`, `Flush`, `Close` and `Abort`, and flushed
+    /// data is visible at once. After a failure, every call fails. → [`ClientResponse::Streaming`]
+    OpenStream {
+        path: String,
+        opening: StreamOpening,
+        /// The permission bits of a new file.
+        mode: u16,
+        /// Storage options, as in `Create`.
+        options: StorageOptions,
+    },
 }
 
 /// One edit of a file.
@@ -300,6 +311,8 @@ pub enum FileEdit {
         /// support it.
         admit: Option<(u64, u64)>,
     },
+    /// See [`Edit::CloseStream`](cairn_core_types::message::Edit::CloseStream).
+    CloseStream { term: ExclusiveWriter },
 }
 
 /// What the master did with a mount's batch. It applies the edits up to the first one that it rejects.
@@ -427,6 +440,12 @@ pub enum ClientResponse {
     Moved {
         /// The file offsets of the extents that were not moved, because they have changed.
         skipped: Vec<u64>,
+    },
+    /// A stream is open.
+    Streaming {
+        handle: HandleId,
+        /// The file, with the length at which the stream continues it.
+        status: FileStatus,
     },
 }
 

@@ -20,6 +20,7 @@ use super::handles::{BadHandle, Handles};
 use super::reader::sources::Sources;
 use super::reader::{ReadCall, ReadReply};
 use super::requests::Requests;
+use super::streams::{Stream, Streams};
 use super::timers::{TimerOwner, Timers};
 use super::writer::Writer;
 use super::{ClientRequest, ClientResponse, ClientResult, ClientSetup};
@@ -51,6 +52,7 @@ pub struct Client {
     requests: Requests,
     writers: BTreeMap<HandleId, Writer>,
     drafts: Drafts,
+    streams: Streams,
     appenders: Appenders,
     readers: BTreeMap<HandleId, Reader>,
     reads: BTreeMap<CallId, ReadCall>,
@@ -76,6 +78,7 @@ impl Client {
             now: Time::ZERO,
             writers: BTreeMap::new(),
             drafts: Drafts::default(),
+            streams: Streams::default(),
             appenders: Appenders::default(),
             readers: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -131,6 +134,8 @@ impl Client {
             ("followers", self.followers.len()),
             ("packs", self.packs.len()),
             ("drafts", self.drafts.len()),
+            ("streams", self.streams.len()),
+            ("sessions of streams", self.streams.session_count()),
             ("readers", self.readers.len()),
             ("reads", self.reads.len()),
             ("reads of chunkservers", flights),
@@ -168,7 +173,13 @@ impl Client {
                 Action::Reply { call, result } if Packs::is_internal_call(call) => {
                     self.with_packs(effects, |packs, env| packs.on_internal_reply(env, call, result));
                 }
-                Action::Reply { call, result } => effects.reply(call, result),
+                Action::Reply { call, result } => match Streams::caller_of(call) {
+                    Some(handle) => {
+                        _ = self
+                            .with_stream(handle, effects, |stream, cx| stream.on_internal_reply(cx, result))
+                    }
+                    None => effects.reply(call, result),
+                },
                 Action::Note { level, text } => effects.note(level, text),
                 Action::RequestMaster { identity, body, origin, deadline } => {
                     let mut cx = Context::new(self.now, &self.config, &mut self.rng, &identity);
@@ -184,7 +195,24 @@ impl Client {
         effects: &mut ClientEffects,
         run: impl FnOnce(&mut Packs, &mut PackEnv<'_>) -> T,
     ) -> T {
-        self.with_drafts(effects, |_, packs, env| run(packs, env))
+        self.with_pack_users(effects, |_, _, packs, env| run(packs, env))
+    }
+
+    fn with_streams<T>(
+        &mut self,
+        effects: &mut ClientEffects,
+        run: impl FnOnce(&mut Streams, &mut Packs, &mut PackEnv<'_>) -> T,
+    ) -> T {
+        self.with_pack_users(effects, |_, streams, packs, env| run(streams, packs, env))
+    }
+
+    fn with_stream(
+        &mut self,
+        handle: HandleId,
+        effects: &mut ClientEffects,
+        step: impl FnOnce(&mut Stream, &mut Context<'_>),
+    ) -> Result<(), BadHandle> {
+        self.with_streams(effects, |streams, packs, env| streams.run(env, packs, handle, step))
     }
 
     fn with_drafts<T>(
@@ -192,13 +220,21 @@ impl Client {
         effects: &mut ClientEffects,
         run: impl FnOnce(&mut Drafts, &mut Packs, &mut PackEnv<'_>) -> T,
     ) -> T {
+        self.with_pack_users(effects, |drafts, _, packs, env| run(drafts, packs, env))
+    }
+
+    fn with_pack_users<T>(
+        &mut self,
+        effects: &mut ClientEffects,
+        run: impl FnOnce(&mut Drafts, &mut Streams, &mut Packs, &mut PackEnv<'_>) -> T,
+    ) -> T {
         let mut env = PackEnv {
             cx: Context::new(self.now, &self.config, &mut self.rng, &self.identity),
             appenders: &mut self.appenders,
             handles: &mut self.handles,
             timers: &mut self.timers,
         };
-        let result = run(&mut self.drafts, &mut self.packs, &mut env);
+        let result = run(&mut self.drafts, &mut self.streams, &mut self.packs, &mut env);
         // One at a time, so that a request is sent before the actions that follow it.
         for action in env.cx.actions {
             self.perform(Vec::from([action]), effects);
@@ -371,6 +407,11 @@ impl Client {
             Origin::PackEnded(number) => {
                 self.with_packs(effects, |packs, env| packs.on_pack_ended(env, number, result))
             }
+            Origin::Session(number) => {
+                self.with_streams(effects, |streams, _, env| streams.on_session_response(env, number, result))
+            }
+            Origin::Stream(handle) => self
+                .with_streams(effects, |streams, packs, env| streams.on_response(env, packs, handle, result)),
             Origin::Masters => self.requests.on_masters(self.now, result),
             Origin::Ignored => {}
         }
@@ -408,6 +449,9 @@ impl Client {
                 }
                 TimerOwner::Follower(call) => {
                     self.with_follower(call, effects, |follower, cx, sources| follower.on_wake(cx, sources));
+                }
+                TimerOwner::Session(number) => {
+                    self.with_streams(effects, |streams, _, env| streams.on_session_due(env, number))
                 }
                 TimerOwner::Pack(number) => {
                     self.with_packs(effects, |packs, env| packs.on_pack_due(env, number))
@@ -473,6 +517,7 @@ impl Machine for Client {
             TimerOwner::Appender(_) => (at, "an appender is due"),
             TimerOwner::Follower(_) => (at, "a follower is due"),
             TimerOwner::Pack(_) => (at, "a pack is due"),
+            TimerOwner::Session(_) => (at, "a session is due"),
         });
         let delegations = self
             .delegated

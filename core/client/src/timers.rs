@@ -18,6 +18,8 @@ pub(super) enum TimerOwner {
     Follower(CallId),
     /// A pack, by its number.
     Pack(u64),
+    /// A session of streams, by its number.
+    Session(u64),
 }
 
 /// At most one timer per component.

@@ -145,7 +145,8 @@ pub(super) fn on_open_tail(env: &mut GrantEnv<'_>, caller: Caller, args: OpenTai
     };
     if let Some((chunk, _, offset)) = cx.catalog.tail(file) {
         let open = cx.catalog.open_chunk(chunk);
-        let is_owned_by_another = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term);
+        let is_owned_by_another = term != ExclusiveWriter::NONE && open.is_some_and(|open| open.term != term)
+            || cx.catalog.has_abandoned_tail(file);
         // Joining an open tail logs nothing, so only a new grant can clear set-ID bits.
         let clears_set_id = cx.catalog.mode_after_append(identity, file).is_some();
         if seals.is_sealing(chunk) || is_owned_by_another || clears_set_id {

@@ -350,6 +350,7 @@ impl OpenTails {
         self.scan_cursor = tails.last().filter(|_| tails.len() == budget).map(|(file, _)| *file);
         for (file, chunk) in tails {
             let must_seal = cx.catalog.is_discarded(file)
+                || cx.catalog.has_abandoned_tail(file)
                 || has_lost_replica(cx, cluster, chunk)
                 || cluster.could_widen(cx, chunk)
                 || cluster.must_leave_memory(cx, file, chunk)

@@ -120,6 +120,9 @@ pub enum MasterError {
 fn describe_taken(term: u64) -> String {
     match term {
         0 => "has expired or is held by another client".into(),
+        _ if crate::id::ExclusiveWriter(term).is_stream() => {
+            "is being written by another client; wait until it is closed, or recover its lease".into()
+        }
         _ => alloc::format!(
             "is taken by exclusive writer number {term}; only another `--exclusive` can take it over"
         ),

@@ -55,7 +55,7 @@ ids! {
     /// A random id of a writer of chunk records. It identifies the stream of one upload.
     WriterId(u64) "writer-";
     /// The number of a file's exclusive writer, counting up per file. 0 means that there is none and any
-    /// writer may append.
+    /// writer may append. A stream has a random one instead: see [`ExclusiveWriter::STREAM`].
     ExclusiveWriter(u64) "exclusive-writer-";
     /// A client's request to the master: numbered upwards from 1 by the client.
     RequestId(u64) "request-";
@@ -107,6 +107,14 @@ impl FileId {
 impl ExclusiveWriter {
     /// No exclusive writer: all clients with write permission may append concurrently.
     pub const NONE: ExclusiveWriter = ExclusiveWriter(0);
+    /// The bit that is set in the number of every stream. Streams draw the others at random, so the master
+    /// need not keep a counter for each file that ever had one.
+    pub const STREAM: ExclusiveWriter = ExclusiveWriter(1 << 63);
+
+    /// Whether the writer is a stream.
+    pub const fn is_stream(self) -> bool {
+        self.0 >= ExclusiveWriter::STREAM.0
+    }
 }
 
 impl ChunkVersion {

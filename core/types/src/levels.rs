@@ -143,6 +143,9 @@ pub const WHOLE_HOLES: u32 = 9;
 /// tails, and those in the trash yield their share.
 pub const STANDBY_REPAIR: u32 = 9;
 
+/// Adds streams with leases, and concatenation that removes its sources.
+pub const STREAMS: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

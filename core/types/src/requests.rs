@@ -3,7 +3,7 @@
 
 use alloc::string::String;
 
-use crate::id::{FileId, UploadId};
+use crate::id::{ExclusiveWriter, FileId, UploadId};
 use crate::message::{Edit, MasterRequest};
 
 /// The properties of a request that follow from its type.
@@ -101,6 +101,13 @@ pub enum Source<'a> {
     Edits(&'a [Edit]),
     /// The chunks of this upload.
     Upload(UploadId),
+    /// The tail of a stream.
+    Stream {
+        /// The file of the stream.
+        file: FileId,
+        /// The number of the stream, or 0 for any writer.
+        term: ExclusiveWriter,
+    },
 }
 
 pub(crate) const READ: Rules<'static> = Rules {

@@ -357,6 +357,7 @@ impl Cluster {
                 | ClientRequest::Create { .. }
                 | ClientRequest::Open { .. }
                 | ClientRequest::OpenAppend { .. }
+                | ClientRequest::OpenStream { .. }
                 | ClientRequest::OpenFile { .. }
                 | ClientRequest::Fetch(_)
                 | ClientRequest::Edit { .. }

@@ -58,6 +58,7 @@ mod reader;
 pub mod shell_pattern;
 mod snapshots;
 mod standbys;
+mod stream;
 mod task;
 mod tree_copy;
 mod walk;
@@ -84,8 +85,8 @@ pub use cairn_core_types::message::{
     CreationMode, Difference, DifferenceKind, FaultTolerance, FileKind, FileStatus, FileSystemStatus,
     Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, LogRecovery, MasterReply,
     MasterRequest, MemberStatus, NodeAcls, Period, PeriodKind, QuotaLimits, QuotaStatus, Replaces, Schedule,
-    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, StuckTail, TailReplica, TrashEntry,
-    Usage, UserKind, Xattr,
+    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StreamOpening, StripeRisk, StuckTail, TailReplica,
+    TrashEntry, Usage, UserKind, Xattr,
 };
 pub use cairn_core_types::message::{
     DEFAULT_FEED_BYTES, FeedCursor, FeedEvent, FeedEventKind, FeedSettings, FeedStart, FeedStatus,
@@ -104,6 +105,7 @@ pub use mirror::Mirror;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
 pub use snapshots::{BorrowedSnapshot, Differences};
+pub use stream::{OpenStream, StreamWriter};
 pub use tree_copy::{CopiedEntry, CopyError, TreeCopy};
 pub use writer::{CreateFile, FileWriter};
 

@@ -267,6 +267,19 @@ impl Cluster {
         self.through_links(sources, concat).await
     }
 
+    /// Appends `sources` to the file `target` and moves them to the trash, in one step. No data moves. All
+    /// must be different files of one directory, at most 1,000 in total, and the target must have no hard
+    /// links. Fails with [`MasterError::Taken`] if one of them has a writer.
+    pub async fn concat_into<S: Into<String>>(
+        &self,
+        target: impl Into<String>,
+        sources: impl IntoIterator<Item = S>,
+    ) -> Result<FileStatus> {
+        let files = std::iter::once(target.into()).chain(sources.into_iter().map(Into::into)).collect();
+        self.require_level(cairn_core_types::levels::STREAMS, "concatenating into a file").await?;
+        self.file_status(MasterRequest::ConcatInto { files }).await
+    }
+
     /// Atomically renames a finished file and attaches object metadata, which Cairn does not interpret and
     /// returns as [`FileStatus::notes`]. If `from` equals `to`, only the metadata changes.
     pub async fn publish(

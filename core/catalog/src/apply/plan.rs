@@ -11,6 +11,7 @@ use crate::delegations::Steps;
 use crate::files::ages::ColdAge;
 use crate::files::chunks::OpenChunk;
 use crate::files::concat::Concat;
+use crate::files::concat_into::ConcatInto;
 use crate::files::deletes::DeleteFiles;
 use crate::files::edits::EditFiles;
 use crate::files::holes::MergeHoles;
@@ -57,6 +58,8 @@ pub(crate) enum Plan<'a> {
     SealTail(FileId, tails::SealTail<'a>),
     TakeTail(FileId),
     ReleaseTail(FileId),
+    CloseStream(&'a Identity, FileId),
+    ConcatInto(ConcatInto<'a>),
     Raise(Rules),
     Lead(u64),
     SetMaster(u64, MasterEntry),

@@ -15,6 +15,7 @@ use crate::files::file::Extent;
 use crate::files::holes::MergeHoles;
 use crate::files::overwrite::Destination;
 use crate::files::publish::PublishArgs;
+use crate::files::streams::{Lease, OpenStreamArgs};
 use crate::files::tails;
 use crate::mounts::MakeNodeArgs;
 use crate::principals::{InviteArgs, JoinArgs};
@@ -155,6 +156,28 @@ impl Catalog {
             }
             Change::TakeTail { identity, file } => self.prepare_take_tail(identity, *file),
             Change::ReleaseTail { identity, file, term } => self.prepare_release_tail(identity, *file, *term),
+            &Change::OpenStream {
+                ref identity,
+                ref path,
+                opening,
+                mode,
+                options,
+                holder,
+                term,
+                undelete_ms,
+            } => {
+                let lease = Lease { holder, term };
+                self.prepare_open_stream(
+                    identity,
+                    OpenStreamArgs { path, opening, mode, options, lease, undelete_ms },
+                )
+            }
+            Change::CloseStream { identity, file, term } => {
+                self.may_close_stream(identity, *file, *term).map(|()| Plan::CloseStream(identity, *file))
+            }
+            Change::ConcatInto { identity, files, undelete_ms } => {
+                self.prepare_concat_into(identity, files, *undelete_ms)
+            }
             Change::Raise { level, clients } if *level >= self.rules.level && *clients > 0 => {
                 Ok(Plan::Raise(Rules { level: *level, clients: *clients }))
             }

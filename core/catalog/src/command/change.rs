@@ -41,7 +41,7 @@ use cairn_core_types::levels;
 use cairn_core_types::log::MAX_RECORD;
 use cairn_core_types::message::{
     ClassSetting, DelegatedChange, Edit, FileKind, FileToDelete, Identity, Lock, Member, NodeAcls, Period,
-    QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions, WriterMark,
+    QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions, StreamOpening, WriterMark,
 };
 use cairn_core_types::time::{UnixMs, UnixNs};
 
@@ -1062,4 +1062,41 @@ changes! {
     114 = ReportGrowth {
         files: Vec<FileId>,
     } => { level: STANDBY_REPAIR, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::OpenStream`].
+    115 = OpenStream {
+        identity: Identity,
+        path: String,
+        opening: StreamOpening,
+        /// Permission bits.
+        mode: u16,
+        /// Storage options, with defaults resolved.
+        options: StorageOptions,
+        holder: FileId,
+        term: ExclusiveWriter,
+        /// How long a replaced file stays in the trash.
+        undelete_ms: u64,
+    } => { level: STREAMS, user: Some(identity), paths: [path, ""], limits: [], touches: [Touch::Path(path)] }
+    /// See [`cairn_core_types::message::MasterRequest::CloseStream`].
+    116 = CloseStream {
+        identity: Identity,
+        file: FileId,
+        term: ExclusiveWriter,
+    } => { level: STREAMS, user: Some(identity), paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::ConcatInto`].
+    117 = ConcatInto {
+        identity: Identity,
+        /// At most [`MAX_SOURCES`](super::MAX_SOURCES).
+        files: Vec<String>,
+        /// How long the sources stay in the trash.
+        undelete_ms: u64,
+    } => {
+        level: STREAMS,
+        user: Some(identity),
+        paths: [files.first().map_or("", String::as_str), ""],
+        limits: [
+            Limit::Count(files.len(), MAX_SOURCES, format_args!("{} files concatenated in one request", files.len())),
+            Limit::Texts(&mut files.iter()),
+        ],
+        touches: files.iter().map(|path| Touch::Path(path)),
+    }
 }

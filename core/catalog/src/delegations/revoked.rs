@@ -143,6 +143,7 @@ impl Catalog {
             | Change::Chmod { path, .. }
             | Change::Chown { path, .. }
             | Change::SetModified { path, .. }
+            | Change::OpenStream { path, .. }
             | Change::Concat { to: path, .. } => is_newer_or_free(path),
             Change::DeleteFiles { files, .. } => files.iter().all(|file| is_newer_or_free(&file.path)),
             Change::Rename { from, to, .. }

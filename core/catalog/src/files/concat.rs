@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use super::file::File;
 use super::holes::check_file_length;
 use super::overwrite::{Destination, NewFile};
+use super::uploads::check_options;
 use crate::apply::Plan;
 use crate::changes::Discard;
 use crate::names::namespace::EntrySlot;
@@ -25,7 +26,7 @@ use cairn_core_types::time::UnixMs;
 /// The maximum number of extents in such a file, since one command references them all: 12.8 TB in chunks of
 /// 64 MiB. From [`levels::WHOLE_HOLES`], a copy of one file is exempt: it costs no more than restoring that
 /// file.
-const MAX_EXTENTS: usize = 200_000;
+pub(super) const MAX_EXTENTS: usize = 200_000;
 
 /// A file to create from other files.
 pub(crate) struct Concat<'a> {
@@ -47,8 +48,8 @@ impl Catalog {
         destination: Destination<'_>,
         undelete_ms: u64,
     ) -> Result<Plan<'a>, MasterError> {
-        let Destination { path: to, replace, mode } = destination;
-        self.check_whole_file_mode(mode)?;
+        let to = destination.path;
+        self.check_whole_file_mode(destination.mode)?;
         let mut length = 0_u64;
         let mut source_ids = Vec::with_capacity(sources.len());
         let mut options: Option<StorageOptions> = None;
@@ -83,19 +84,43 @@ impl Catalog {
                 "{to} would have {extents} chunks; at most {MAX_EXTENTS} can be shared with other files"
             )));
         }
-        let path = Path::parse(to)?;
-        let slot = self.whole_file_slot(identity, &path, replace, mode)?;
-        let replaced = slot.existing.map(|node| Discard::new(node, to, identity, undelete_ms));
-        Ok(Plan::Concat(Concat {
+        let empty = self.plan_without_sources(identity, destination, options, undelete_ms)?;
+        Ok(Plan::Concat(Concat { sources: source_ids, length, ..empty }))
+    }
+
+    /// Plans an empty file that may replace another one.
+    pub(super) fn prepare_empty_file<'a>(
+        &self,
+        identity: &'a Identity,
+        destination: Destination<'_>,
+        options: StorageOptions,
+        undelete_ms: u64,
+    ) -> Result<Plan<'a>, MasterError> {
+        self.check_whole_file_mode(destination.mode)?;
+        check_options(options)?;
+        self.plan_without_sources(identity, destination, options, undelete_ms).map(Plan::Concat)
+    }
+
+    fn plan_without_sources<'a>(
+        &self,
+        identity: &'a Identity,
+        destination: Destination<'_>,
+        options: StorageOptions,
+        undelete_ms: u64,
+    ) -> Result<Concat<'a>, MasterError> {
+        let Destination { path, replace, mode } = destination;
+        let to = self.whole_file_slot(identity, &Path::parse(path)?, replace, mode)?;
+        let replaced = to.existing.map(|node| Discard::new(node, path, identity, undelete_ms));
+        Ok(Concat {
             identity,
-            sources: source_ids,
+            sources: Vec::new(),
             options,
-            to: slot,
-            length,
-            path: to.into(),
+            to,
+            length: 0,
+            path: path.into(),
             mode,
             replaced,
-        }))
+        })
     }
 
     pub(crate) fn commit_concat(

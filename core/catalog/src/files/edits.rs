@@ -25,7 +25,7 @@ use crate::times::is_plausible;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_EDITED_EXTENTS;
 use cairn_core_types::error::{MasterError, Reason};
-use cairn_core_types::id::FileId;
+use cairn_core_types::id::{ExclusiveWriter, FileId};
 use cairn_core_types::levels;
 use cairn_core_types::message::{Deletion, Edit, Edited, Identity, MasterReply, Piece, StorageOptions};
 use cairn_core_types::reached;
@@ -71,12 +71,12 @@ impl EditFiles<'_> {
 }
 
 /// A byte range of a file, and the extents that replace it.
-struct Splice {
-    from: u64,
-    to: u64,
-    new: Vec<Extent>,
+pub(super) struct Splice {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) new: Vec<Extent>,
     /// The checksum of the new data, if known.
-    crc: Option<u32>,
+    pub(super) crc: Option<u32>,
 }
 
 impl Catalog {
@@ -150,6 +150,9 @@ impl Catalog {
                     plan.links.buffered_file.set(is_buffered.then_some(file));
                     self.admit_batch(plan, file, end, appended)
                 }
+                &Edit::CloseStream { file, term } => {
+                    self.close_stream_in_edit(plan.identity, file, term, events)
+                }
                 _ => self.edit_file(plan, edit, at, events),
             };
             result.unwrap_or_else(|error| {
@@ -201,8 +204,8 @@ impl Catalog {
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
         self.check_writable(identity, id, &node)?;
-        if let Some(term) = self.tails.exclusive_writer(id) {
-            return Err(MasterError::Taken { path: self.visible_name_of(identity, id), term: term.0 });
+        if self.exclusive_writer(id).is_some() {
+            return Err(self.taken_error(self.visible_name_of(identity, id), id, ExclusiveWriter::NONE));
         }
         if self.tails.chunk(id).is_some() {
             reached!("catalog.edit_of_open_log_rejected");
@@ -222,7 +225,7 @@ impl Catalog {
         events: &mut Vec<Event>,
     ) -> Result<Edited, MasterError> {
         let id = edit.file().unwrap_or_default();
-        let mut node = self.editable_node(plan.identity, id)?;
+        let node = self.editable_node(plan.identity, id)?;
         let Some(file) = node.file().cloned() else { return Err(MasterError::IsADirectory(id.to_string())) };
         let length = file.length;
         let required_replicas = file.options.replication;
@@ -248,13 +251,29 @@ impl Catalog {
         if to == length && from + added != length {
             self.admit_length(plan.identity, &plan.links, Resize { id, node: &node, length: from + added })?;
         }
-        node.mode = self.mode_after_write(plan.identity, &node).unwrap_or(node.mode);
+        Ok(self.apply_splice(plan.identity, id, Splice { from, to, new, crc }, at, events))
+    }
+
+    /// Changes the data of a regular file.
+    pub(super) fn apply_splice(
+        &mut self,
+        identity: &Identity,
+        id: FileId,
+        splice: Splice,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> Edited {
+        let Splice { from, to, new, crc } = splice;
+        let mut node = self.namespace.existing_node(id);
+        let length = node.file().map_or(0, |file| file.length);
+        let added: u64 = new.iter().map(|extent| extent.span).sum();
+        node.mode = self.mode_after_write(identity, &node).unwrap_or(node.mode);
         self.clear_capability(id);
         // A file that only grows keeps its content id.
-        if from < to {
-            let mut file = file;
-            self.namespace.assign_content_id(id, &mut file);
-            node.kind = Kind::File(file);
+        if from < to
+            && let Kind::File(file) = &mut node.kind
+        {
+            self.namespace.assign_content_id(id, file);
         }
         let mut changes = ReferenceChanges::default();
         let mut new_length = 0;
@@ -275,7 +294,7 @@ impl Catalog {
         self.namespace.journal.note(id, NodeChange::Written);
         self.raise_targets(id, &new, events);
         self.release_replaced(id, changes, events);
-        Ok(Edited::Done { offset: from, length: new_length, content })
+        Edited::Done { offset: from, length: new_length, content }
     }
 
     fn splice_of(
@@ -338,6 +357,7 @@ impl Catalog {
             Edit::Make { .. }
             | Edit::Publish { .. }
             | Edit::Admit { .. }
+            | Edit::CloseStream { .. }
             | Edit::Move { .. }
             | Edit::SetAttributes { .. }
             | Edit::Stamp { .. }

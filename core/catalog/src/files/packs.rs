@@ -100,9 +100,9 @@ impl Catalog {
         self.may_block_others(pack) || self.first_hold(pack).is_some()
     }
 
-    /// Whether a pack has locks or delegations, for which other clients may have to wait.
+    /// Whether a pack has locks, leases or delegations, for which other clients may have to wait.
     pub fn may_block_others(&self, pack: FileId) -> bool {
-        self.is_holder(pack) || self.locks.has_holder(pack)
+        self.is_holder(pack) || self.locks.has_holder(pack) || self.leases.first_file_of(pack).is_some()
     }
 
     pub fn may_use_pack(&self, identity: &Identity, pack: FileId) -> bool {
@@ -140,6 +140,7 @@ impl Catalog {
         self.packs.remove(&pack);
         self.locks.end(pack);
         self.end_holds(pack);
+        self.end_leases(pack, events);
         self.delegations.end(pack, &mut self.namespace);
         self.revoked.end(pack, &mut self.namespace);
         self.allowances.reset(pack);

@@ -88,8 +88,13 @@ impl Tails {
         self.open.get(&file).copied()
     }
 
-    /// Returns the exclusive writer that holds a file.
-    pub(crate) fn exclusive_writer(&self, file: FileId) -> Option<ExclusiveWriter> {
+    /// Returns the number of a file's latest exclusive appender, or 0.
+    pub(crate) fn last_appender(&self, file: FileId) -> ExclusiveWriter {
+        self.files.get(&file).map_or(ExclusiveWriter::NONE, |tail| tail.term)
+    }
+
+    /// Returns the exclusive appender that holds a file.
+    pub(crate) fn exclusive_appender(&self, file: FileId) -> Option<ExclusiveWriter> {
         self.files.get(&file).filter(|tail| tail.is_taken).map(|tail| tail.term)
     }
 
@@ -199,12 +204,9 @@ impl Catalog {
         let missing = || MasterError::NotFound(self.visible_name_of(identity, file));
         let node = self.namespace.node(file).filter(|_| !self.is_discarded(file)).ok_or_else(missing)?;
         let options = self.writable_file(identity, file, &node)?.options;
-        let tail = self.tails.files.get(&file).copied().unwrap_or_default();
-        let is_locked_out =
-            if term == ExclusiveWriter::NONE { tail.is_taken } else { !tail.is_taken || tail.term != term };
-        if is_locked_out {
+        if self.exclusive_writer(file).unwrap_or_default() != term {
             reached!("catalog.fenced_appender_rejected");
-            return Err(MasterError::Taken { path: self.visible_name_of(identity, file), term: tail.term.0 });
+            return Err(self.taken_error(self.visible_name_of(identity, file), file, term));
         }
         Ok(options)
     }
@@ -402,6 +404,7 @@ impl Catalog {
     }
 
     pub(crate) fn commit_take_tail(&mut self, file: FileId) -> MasterReply {
+        self.leases.remove(file);
         let tail = self.tails.files.get_or_insert_with(file, Tail::default);
         tail.term.0 += 1;
         tail.is_taken = true;

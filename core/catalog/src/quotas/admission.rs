@@ -36,7 +36,9 @@ impl Catalog {
     /// Adds the current restrictions on writing to a reply. They are not logged.
     pub fn fill_write_access(&self, reply: &mut MasterReply, is_cluster_full: bool) {
         let fill = |file: FileId, access: &mut WriteAccess| {
-            access.is_blocked = is_cluster_full || self.tails.exclusive_writer(file).is_some();
+            let is_exclusive = self.exclusive_writer(file).is_some();
+            access.is_blocked = is_cluster_full || is_exclusive;
+            access.has_exclusive_writer = is_exclusive || self.has_abandoned_tail(file);
             (access.quota, access.room) = self.room_of(file).unwrap_or_default();
             access.has_writer = self.has_writer(file);
         };

@@ -33,6 +33,12 @@ impl Appenders {
         self.by_handle.insert(appender.target.handle, appender);
     }
 
+    /// Discards an appender without completing its calls.
+    pub(crate) fn remove(&mut self, handle: HandleId, timers: &mut Timers) {
+        self.by_handle.remove(&handle);
+        timers.set(TimerOwner::Appender(handle), None);
+    }
+
     /// Creates the appender that fills a pack. Log messages and errors call its data `label`.
     pub(crate) fn add_for_pack(&mut self, cx: &mut Context<'_>, handle: HandleId, pack: Pack, label: &str) {
         let target = Target {

@@ -80,6 +80,7 @@ impl Appender {
         }
         let join = AppendMessage::Join { grant: grant.clone(), writer: self.target.writer };
         cx.send(Peer::Dial(grant.addresses[0].clone()), join);
+        self.tail_end = base.saturating_add(grant.capacity);
         self.phase = Phase::Open { grant, base, filled_bytes: 0, has_rejoined: false, resend_at: None };
         if let Some(batch) = &mut self.batch {
             batch.is_sent = false;

@@ -115,6 +115,7 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             without_data(Edit::Admit { file, end, appended, is_buffered })
         }
         FileEdit::Guard { holder } => without_data(Edit::Guard { file, holder: *holder }),
+        &FileEdit::CloseStream { term } => without_data(Edit::CloseStream { file, term }),
         FileEdit::Stamp { modified } => without_data(Edit::Stamp { file, modified: *modified }),
         FileEdit::StampNs { modified } => without_data(Edit::StampNs { file, modified: *modified }),
         &FileEdit::Hole { offset, length } => {

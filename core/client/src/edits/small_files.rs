@@ -11,7 +11,7 @@ use cairn_core_types::limits::Limit;
 use cairn_core_types::message::StorageOptions;
 
 /// Files below this length are packed.
-const MAX_SMALL_FILE_BYTES: Limit<u64> = Limit::new("edits.small_file_bytes", 1 << 20, 1_024);
+pub(crate) const MAX_SMALL_FILE_BYTES: Limit<u64> = Limit::new("edits.small_file_bytes", 1 << 20, 1_024);
 
 impl Packs {
     /// Returns the length below which a new file can be packed. Returns `None` if no suitable pack is open,

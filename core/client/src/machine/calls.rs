@@ -11,6 +11,7 @@ use crate::edits::{EditTarget, TargetFile};
 use crate::follower::Reader;
 use crate::handles::BadHandle;
 use crate::reader::{ByteRange, LOCATE_BYTES, ReadCall, unknown_length};
+use crate::streams::NewStream;
 use crate::timers::TimerOwner;
 use crate::writer::Writer;
 use crate::{ClientRequest, ClientResponse};
@@ -56,6 +57,22 @@ impl Client {
                     NewFile { path, replace, mode, options: self.options(options) },
                     effects,
                 );
+            }
+            ClientRequest::OpenStream { path, opening, mode, options } => {
+                let new = NewStream { path, opening, mode, options: self.options(options) };
+                self.with_streams(effects, |streams, _, env| streams.on_open(env, requester, new));
+            }
+            ClientRequest::Write { handle, data } if self.streams.contains(handle) => {
+                self.with_stream(handle, effects, |stream, cx| stream.on_write(cx, call, data))?;
+            }
+            ClientRequest::Flush { handle } if self.streams.contains(handle) => {
+                self.with_stream(handle, effects, |stream, cx| stream.on_flush(cx, call))?;
+            }
+            ClientRequest::Close { handle } if self.streams.contains(handle) => {
+                self.with_stream(handle, effects, |stream, cx| stream.on_close(cx, call))?;
+            }
+            ClientRequest::Abort { handle } if self.streams.contains(handle) => {
+                self.with_stream(handle, effects, |stream, cx| stream.on_abort(cx, call))?;
             }
             ClientRequest::Write { handle, data } if self.drafts.contains(handle) => {
                 self.with_drafts(effects, |drafts, _, env| drafts.on_write(&mut env.cx, handle, call, data))?;

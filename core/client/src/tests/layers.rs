@@ -9,7 +9,7 @@ const LAYERS: &[&[&str]] = &[
     &["compaction", "delegation", "mirror", "reader", "requests", "suspects"],
     &["appender", "follower", "writer"],
     &["edits"],
-    &["drafts"],
+    &["drafts", "streams"],
     &["machine"],
 ];
 

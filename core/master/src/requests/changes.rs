@@ -78,6 +78,11 @@ pub(crate) fn to_change(
         ChangeRequest::ReleaseTail { file, term } => {
             Change::ReleaseTail { identity, file: catalog.file_of(file), term }
         }
+        ChangeRequest::OpenStream { path, opening, mode, options, holder, term } => {
+            let options = options_at(catalog, config, &path, options);
+            Change::OpenStream { identity, path, opening, mode, options, holder, term, undelete_ms }
+        }
+        ChangeRequest::ConcatInto { files } => Change::ConcatInto { identity, files, undelete_ms },
         ChangeRequest::Invite { hash, role, name, groups, valid_ms } => {
             Change::Invite { identity, hash: Sha256Digest(hash), role, name, groups, valid_ms }
         }

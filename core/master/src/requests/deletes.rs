@@ -82,6 +82,7 @@ fn is_about_to_change(cx: &Context, raft: &RaftNode, files: &[FileToDelete]) -> 
         | Change::Chmod { path, .. }
         | Change::Chown { path, .. }
         | Change::Delete { path, .. }
+        | Change::OpenStream { path, .. }
         | Change::CreateFile { path, .. } => affects_a_file(path),
         Change::Rename { from, to, .. } | Change::Publish { from, to, .. } => {
             affects_a_file(from) || affects_a_file(to)

@@ -34,7 +34,7 @@ pub(crate) fn last_chunk_length(cx: &Context, body: &MasterRequest, last: ChunkI
     length.checked_sub(lengths?.iter().sum())
 }
 
-/// Returns the open tails of the files that a request edits, or the first one of those that it copies.
+/// Returns the open tails of the files that a request edits or closes, or the first one of those that it copies.
 pub(crate) fn open_source_tails(
     cx: &Context,
     identity: &Identity,
@@ -62,6 +62,9 @@ pub(crate) fn open_source_tails(
                 .take(1)
                 .collect()
         }
+        Source::Stream { file, term } => {
+            Vec::from_iter(tail(file).filter(|_| cx.catalog.may_close_stream(identity, file, term).is_ok()))
+        }
         Source::Upload(_) | Source::Nothing => Vec::new(),
     }
 }
@@ -82,7 +85,7 @@ pub(crate) fn check_scratch_data(
             return if is_lost { Err(lost("the start of the upload")) } else { Ok(()) };
         }
         Source::Files(files) => files,
-        Source::Edits(_) | Source::Nothing => return Ok(()),
+        Source::Edits(_) | Source::Stream { .. } | Source::Nothing => return Ok(()),
     };
     for path in files {
         if cx.catalog.has_chunk_at(path, |chunk| cluster.is_lost_scratch(cx, chunk)) {

@@ -133,6 +133,12 @@ impl FileStatus {
         (is_known && (self.crc != 0 || self.length == 0)).then_some(self.crc)
     }
 
+    /// Whether a stream or an exclusive appender has the file, or one that was fenced may still have data in
+    /// flight. Listings do not report this.
+    pub fn has_exclusive_writer(&self) -> bool {
+        self.write_access.has_exclusive_writer
+    }
+
     /// Returns the modification time with full precision.
     pub fn modified_at(&self) -> UnixNs {
         self.modified_ns.filter(|precise| precise.to_ms() == self.modified).unwrap_or(self.modified.into())
@@ -201,4 +207,16 @@ pub enum Replaces {
     Nothing,
     /// The destination must be this file, which is moved to the trash.
     File(FileId),
+}
+
+/// How a stream gets its file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum StreamOpening {
+    /// It creates the file, whose name must be free.
+    #[default]
+    Create,
+    /// It creates the file, and moves an existing one to the trash, even if that has a writer.
+    Replace,
+    /// It continues an existing file, which must have no exclusive writer.
+    Append,
 }

@@ -96,6 +96,7 @@ macro_rules! creation_modes {
             | MasterRequest::Concat { mode, .. }
             | MasterRequest::BeginUpload { mode, .. }
             | MasterRequest::CreateFile { mode, .. }
+            | MasterRequest::OpenStream { mode, .. }
             | MasterRequest::CheckCreate { mode, .. }
             | MasterRequest::MakeNode { mode, .. }
             | MasterRequest::PublishNew { mode, .. } => Vec::from([mode]),

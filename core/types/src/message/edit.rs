@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::error::MasterError;
-use crate::id::{ChunkId, FileId};
+use crate::id::{ChunkId, ExclusiveWriter, FileId};
 use crate::message::{FileStatus, Replaces};
 use crate::time::{Span, UnixMs, UnixNs};
 
@@ -35,6 +35,8 @@ pub struct WriteAccess {
     pub room: u64,
     /// A client holds the file open for writing, or is its exclusive appender.
     pub has_writer: bool,
+    /// See [`FileStatus::has_exclusive_writer`].
+    pub has_exclusive_writer: bool,
 }
 
 /// It describes a file's surroundings. Programs that compare two statuses of an unchanged file must find them
@@ -204,6 +206,15 @@ pub enum Edit {
         /// A mount has already accepted the data, so it may exceed a quota by [`BUFFERED_OVERSHOOT_BYTES`].
         is_buffered: bool,
     },
+    /// Like [`MasterRequest::CloseStream`](crate::message::MasterRequest::CloseStream), for a stream that
+    /// has stored nothing yet. The following edits then add its data, with no other writer in between.
+    /// Requires feature level [`levels::STREAMS`](crate::levels::STREAMS).
+    CloseStream {
+        /// The file of the stream.
+        file: FileId,
+        /// The number of the stream.
+        term: ExclusiveWriter,
+    },
 }
 
 impl Edit {
@@ -249,6 +260,7 @@ impl Edit {
             | Edit::Move { file, .. }
             | Edit::Guard { file, .. }
             | Edit::Admit { file, .. }
+            | Edit::CloseStream { file, .. }
             | Edit::Stamp { file, .. }
             | Edit::StampNs { file, .. }
             | Edit::Hole { file, .. }
@@ -278,6 +290,7 @@ impl Edit {
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_ref(),
             Edit::Guard { .. }
             | Edit::Admit { .. }
+            | Edit::CloseStream { .. }
             | Edit::Cut { .. }
             | Edit::Stamp { .. }
             | Edit::StampNs { .. }
@@ -296,6 +309,7 @@ impl Edit {
             Edit::Make { piece, .. } | Edit::Publish { piece, .. } => piece.as_mut(),
             Edit::Guard { .. }
             | Edit::Admit { .. }
+            | Edit::CloseStream { .. }
             | Edit::Cut { .. }
             | Edit::Stamp { .. }
             | Edit::StampNs { .. }

@@ -27,7 +27,7 @@ use super::display::ChunkAtVersion;
 use super::{
     CompactionReport, CreationMode, DiffPlace, Edit, FeedSettings, FeedStart, FileKind, FileToDelete, Hold,
     Lock, NodeAcls, PartPlace, QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageClass,
-    StorageOptions,
+    StorageOptions, StreamOpening,
 };
 use crate::access::acl::Acl;
 use crate::access::{Role, Secret};
@@ -1595,6 +1595,55 @@ requests! { $
         line: ("ListSettings path={path:?}"),
         rules: READ,
         paths: [path],
+    }
+    /// Creates or opens a file, and makes the caller its only writer, until it closes the stream or `holder`
+    /// ends. → [`MasterReply::Status`], whose length is final unless the file is growing
+    OpenStream {
+        /// The path of the file.
+        path: String,
+        /// Whether the file is new.
+        opening: StreamOpening,
+        /// The POSIX permission bits of a new file, or a [`CreationMode`].
+        mode: u16,
+        /// The storage options of a new file.
+        options: StorageOptions,
+        /// A pack of the caller, as in `SetLock`.
+        holder: FileId,
+        /// The number with which the stream opens tails: see [`ExclusiveWriter::STREAM`].
+        term: ExclusiveWriter,
+    } => {
+        route: Change,
+        rpc: OpenStream(OpenStreamRequest) -> CreateFileReply, create_file_reply { Status },
+        line: ("OpenStream path={path:?} opening={opening:?} mode={:o}", CreationMode::masked(*mode)),
+        rules: Rules { pack: Some(*holder), ..CHANGE },
+        paths: [path],
+    }
+    /// Seals the tail of a stream and releases its file. → [`MasterReply::Status`], or [`MasterReply::Done`]
+    /// if the file was deleted
+    CloseStream {
+        /// The file's [`FileStatus::node`](super::FileStatus::node) id.
+        file: FileId,
+        /// The number of the stream, or 0 to fence whichever exclusive writer has the file. That writer may
+        /// have opened another tail meanwhile, in which case the file is still growing.
+        term: ExclusiveWriter,
+    } => {
+        route: Verbatim,
+        rpc: CloseStream(CloseStreamRequest) -> CloseStreamReply, close_stream_reply { Status, Done },
+        line: ("CloseStream id={} term={}", file.0, term.0),
+        rules: Rules { source: Source::Stream { file: *file, term: *term }, ..CHANGE },
+        paths: [],
+    }
+    /// Appends files to another one without copying data, and moves them to the trash, atomically. →
+    /// [`MasterReply::Status`]
+    ConcatInto {
+        /// The target, followed by its sources: at most 1,000 files of one directory, none with a writer.
+        files: Vec<String>,
+    } => {
+        route: Change,
+        rpc: ConcatInto(ConcatIntoRequest) -> CreateFileReply, create_file_reply { Status },
+        line: ("ConcatInto files={files:?}"),
+        rules: Rules { source: Source::Files(files), ..CHANGE },
+        paths: files,
     }
 }
 

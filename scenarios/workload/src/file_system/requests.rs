@@ -40,6 +40,7 @@ generators!(generator_of_request, REQUESTS, MasterRequest {
     BeginPack | Edit | EndPack => Model(Kind::Edit),
     OpenTail | SealTail => Model(Kind::Append),
     Concat => Model(Kind::Concat),
+    OpenStream | CloseStream | ConcatInto => Tests,
     ListParts | ListScattered | LocateChunks => Model(Kind::Clean),
     Link => Model(Kind::Link),
     Unlink => Model(Kind::Unlink),

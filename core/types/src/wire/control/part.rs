@@ -17,7 +17,7 @@ use crate::message::{
 };
 use crate::message::{
     CompactionReport, CompactionTask, DecodePlan, Decoder, DutyStatus, FileVersion, Hold, LogRecovery,
-    SmallFiles, SpaceStatus, StepTimes, StuckTail, TailReplica, WriteAccess,
+    SmallFiles, SpaceStatus, StepTimes, StreamOpening, StuckTail, TailReplica, WriteAccess,
 };
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
@@ -37,6 +37,7 @@ plain_enum!(StorageClass = proto::StorageClass { Scratch, Standard, Hot, Cold })
 plain_enum!(DropReason = proto::DropReason { Reclaimed, Stale, Excess, Unknown, SpaceNeeded });
 
 plain_enum!(FileKind = proto::FileKind { Regular, Link, Fifo, Socket, CharDevice, BlockDevice });
+plain_enum!(StreamOpening = proto::StreamOpening { Create, Replace, Append });
 plain_enum!(LockKind = proto::LockKind { Free, Shared, Exclusive });
 plain_enum!(UserKind = proto::UserKind { File, Trash, Snapshot, Upload, Pack, Backup });
 plain_enum!(PeriodKind = proto::PeriodKind { Hourly, Daily, Weekly });
@@ -70,15 +71,29 @@ fn decode_status(mut status: proto::FileStatus) -> proto::FileStatus {
 /// The default is omitted, so that all releases remember the same bytes for a response.
 impl Wire<Option<proto::WriteAccess>> for WriteAccess {
     fn to_proto(&self) -> Option<proto::WriteAccess> {
-        let WriteAccess { is_denied, is_blocked, quota: FileId(quota), room, has_writer } = *self;
-        Some(proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer })
+        let WriteAccess {
+            is_denied,
+            is_blocked,
+            quota: FileId(quota),
+            room,
+            has_writer,
+            has_exclusive_writer,
+        } = *self;
+        Some(proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer, has_exclusive_writer })
             .filter(|access| *access != Default::default())
     }
 
     fn from_proto(access: Option<proto::WriteAccess>, _field: &'static str) -> Result<Self, ConvertError> {
-        let proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer } =
+        let proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer, has_exclusive_writer } =
             access.unwrap_or_default();
-        Ok(WriteAccess { is_denied, is_blocked, quota: FileId(quota), room, has_writer })
+        Ok(WriteAccess {
+            is_denied,
+            is_blocked,
+            quota: FileId(quota),
+            room,
+            has_writer,
+            has_exclusive_writer,
+        })
     }
 }
 
@@ -336,6 +351,7 @@ variants! {
     Cut(proto::edit::Cut) { file, length }
     Admit(proto::edit::Admit) { file, end, appended, is_buffered }
     Guard(proto::edit::Guard) { file, holder }
+    CloseStream(proto::edit::CloseStream) { file, term }
     Stamp(proto::edit::Stamp) { file, modified }
     StampNs(proto::edit::StampNs) { file, modified }
     SetAttributes(proto::edit::SetAttributes) { file, mode, owner, group, modified }
