@@ -49,6 +49,9 @@ pub struct RequestHeader {
     /// For the retry of a change: the time since its first attempt. The master rejects a retry that is older than its memory of requests.
     #[prost(uint64, tag = "225")]
     pub age_ms: u64,
+    /// For a request that opens a chunk: the names and IP addresses of the host on which the writer wants one replica.
+    #[prost(string, repeated, tag = "292")]
+    pub writer_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A time with nanosecond precision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2051,6 +2054,70 @@ pub struct LostFiles {
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLocatedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListLocatedReply {
+    #[prost(oneof = "list_located_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_located_reply::Outcome>,
+}
+/// Nested message and enum types in `ListLocatedReply`.
+pub mod list_located_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        LocatedEntries(super::LocatedPage),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocatedPage {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<LocatedEntry>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// Each chunkserver that the blocks name, once.
+    #[prost(message, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<BlockServer>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocatedEntry {
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<FileStatus>,
+    /// Consecutive blocks from offset 0. Empty if the file has too many extents for a listing.
+    #[prost(message, repeated, tag = "2")]
+    pub blocks: ::prost::alloc::vec::Vec<Block>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Block {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub is_corrupt: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockServer {
+    #[prost(fixed64, tag = "1")]
+    pub server: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub rack: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSettingsRequest {
@@ -5139,7 +5206,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291, 292"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5359,6 +5426,8 @@ pub mod master_request {
         ListLostFiles(super::ListLostFilesRequest),
         #[prost(message, tag = "291")]
         ListSettings(super::ListSettingsRequest),
+        #[prost(message, tag = "292")]
+        ListLocated(super::ListLocatedRequest),
     }
 }
 /// Any successful reply.
@@ -5366,7 +5435,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 292, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -5456,6 +5525,8 @@ pub mod master_reply {
         LostFiles(super::LostFiles),
         #[prost(message, tag = "291")]
         SettingPaths(super::SettingPaths),
+        #[prost(message, tag = "292")]
+        LocatedEntries(super::LocatedPage),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]

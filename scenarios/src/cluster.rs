@@ -27,6 +27,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::chunkserver::Chunkserver;
+use cairn_core::client::Host;
 use cairn_core::config::ChunkserverConfig;
 use cairn_core::id::Address;
 use cairn_core::message::{Identity, Medium};
@@ -128,6 +129,14 @@ pub(crate) fn disk(shape: &Shape) -> DiskFaults {
     DiskFaults { slow_factor: shape.disk_slow_factor, ..DiskFaults::default() }
 }
 
+/// Returns the host of the client with this index.
+fn client_host(shape: &Shape, index: usize) -> Host {
+    shape.client_hosts.iter().cycle().nth(index).map_or_else(Host::default, |host| Host {
+        names: host.servers.iter().copied().map(server_name).collect(),
+        has_local_writes: host.local_writes,
+    })
+}
+
 fn link(shape: &Shape) -> Link {
     Link { latency_us: shape.latency_us, jitter_us: shape.jitter_us, ..Link::default() }
 }
@@ -141,7 +150,15 @@ impl Cluster {
             let config = shape.chunkserver.clone();
             world.start_chunkserver(&server_name(i), &server.rack, server.volumes, config, &masters);
         }
-        let client = |i| world.start_client(&client_name(i), shape.client.clone(), root(), &masters);
+        let client = |i| {
+            world.start_client_on(
+                client_host(shape, i),
+                &client_name(i),
+                shape.client.clone(),
+                root(),
+                &masters,
+            )
+        };
         let clients = (0..shape.clients).map(client).collect();
         let shared = Arc::new(Mutex::new(SharedState::default()));
         roles::watch_grants(world, shared.clone());
@@ -228,13 +245,20 @@ impl Cluster {
     /// Starts a client for readers that follow growing files. No fault targets it.
     pub fn start_follower(&self) -> ClientHandle {
         let identity = Identity { user: "root".into(), groups: Vec::new() };
-        self.world.start_client("follower", self.shape.client.clone(), identity, &self.masters())
+        self.world.start_client_on(
+            client_host(&self.shape, 0),
+            "follower",
+            self.shape.client.clone(),
+            identity,
+            &self.masters(),
+        )
     }
 
     /// Starts a client for a mount. Partitions and faults that affect all nodes affect it too.
     pub(crate) fn start_host(&self, name: &str, identity: Identity) -> ClientHandle {
+        let host = client_host(&self.shape, self.shape.clients + lock(&self.shared).hosts.len());
         lock(&self.shared).hosts.push(name.to_owned());
-        self.world.start_client(name, self.shape.client.clone(), identity, &self.masters())
+        self.world.start_client_on(host, name, self.shape.client.clone(), identity, &self.masters())
     }
 
     /// Names of the chunkservers in a rack.

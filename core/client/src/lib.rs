@@ -16,7 +16,9 @@ mod edits;
 pub mod extents;
 mod follower;
 mod handles;
+mod host;
 mod join;
+pub mod locations;
 mod machine;
 pub mod mirror;
 mod reader;
@@ -28,6 +30,7 @@ mod tests;
 mod timers;
 mod writer;
 
+pub use host::Host;
 pub use machine::Client;
 
 use alloc::boxed::Box;
@@ -192,6 +195,8 @@ pub enum ClientRequest {
         /// Whether to keep fractions of a millisecond, which cost the master memory.
         is_precise: bool,
     },
+    /// Tells the client on which host it runs, replacing what it knew. → [`ClientResponse::Done`]
+    SetHost(Host),
     /// Stores a small file and its object metadata with one log record, if the file fits into a pack that is
     /// already open. → [`ClientResponse::Status`], or [`ClientResponse::Done`] if nothing was stored
     PublishSmall {

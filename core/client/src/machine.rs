@@ -17,6 +17,7 @@ use super::drafts::Drafts;
 use super::edits::{PackEnv, Packs};
 use super::follower::{Follower, Reader};
 use super::handles::{BadHandle, Handles};
+use super::host::Host;
 use super::reader::sources::Sources;
 use super::reader::{ReadCall, ReadReply};
 use super::requests::Requests;
@@ -91,6 +92,12 @@ impl Client {
     pub fn with_gf_kernel(mut self, gf_kernel: cairn_core_types::erasure::GfKernel) -> Client {
         self.sources.gf_kernel = gf_kernel;
         self
+    }
+
+    /// Does what [`ClientRequest::SetHost`] does.
+    pub fn set_host(&mut self, host: Host) {
+        self.requests.writer_hosts = if host.has_local_writes { host.names.clone() } else { Vec::new() };
+        self.sources.locality.set_host(host);
     }
 
     /// Returns the client's metrics, which the simulator also checks against its bounds.
@@ -265,6 +272,9 @@ impl Client {
     fn on_message(&mut self, from: &Peer, message: Message, effects: &mut ClientEffects) {
         match message {
             Message::MasterReply { request, result } => {
+                if let Ok(reply) = &result {
+                    self.sources.locality.learn_rack(reply);
+                }
                 let outcome = self.with_requests(effects, |requests, cx| {
                     requests.on_master_reply(cx, from, request, result)
                 });

@@ -4,6 +4,7 @@
 mod cache;
 mod decode;
 mod degraded_read;
+mod locality;
 mod piece;
 mod replies;
 pub(super) mod sources;
@@ -447,8 +448,8 @@ impl ReadCall {
     ) {
         let piece = &mut self.pieces[index];
         let has_alternative = piece.extent.replicas.len() > piece.tried.len() + piece.direct.len() + 1;
-        let late_at =
-            (has_alternative || piece.is_in_stripe()).then(|| cx.now + sources.late_after(cx.config));
+        let late_at = (has_alternative || piece.is_in_stripe())
+            .then(|| cx.now + sources.replica_late_after(cx.config, &replica, &piece.extent.replicas));
         let range = ChunkRange { chunk: piece.extent.chunk, range: piece.chunk_range() };
         piece.direct.push(Flight { late_at, ..sources.request_range(cx, self.call, replica, range) });
     }

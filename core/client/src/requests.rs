@@ -5,6 +5,7 @@ mod stale;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -82,6 +83,8 @@ pub(super) struct Requests {
     pub(super) stale: Staleness,
     /// See [`ClientRequest::SetClock`](super::ClientRequest::SetClock).
     pub(super) clock: Option<(UnixNs, bool)>,
+    /// The names of the host that is to have a replica of each new chunk, if any.
+    pub(super) writer_hosts: Vec<String>,
 }
 
 /// Since when a master has been silent, and whether it has an unanswered request.
@@ -519,6 +522,8 @@ impl Requests {
             if is_precise { time } else { time.to_ms().into() }
         });
         let is_deduplicated = pending.body.rules().is_deduplicated();
+        let opens_chunk =
+            matches!(pending.body, MasterRequest::OpenChunk { .. } | MasterRequest::OpenTail { .. });
         let message = Message::MasterRequest {
             client: self.client,
             request,
@@ -526,6 +531,7 @@ impl Requests {
             stale_ms,
             time,
             age_ms: if is_deduplicated { cx.now.since(pending.first_sent).as_ms() } else { 0 },
+            writer_hosts: if opens_chunk { self.writer_hosts.clone() } else { Vec::new() },
             body: pending.body.clone(),
         };
         cx.send(Peer::Dial(master), message);

@@ -1,5 +1,8 @@
 //! Identifies a client's request on its way through the master.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use cairn_core_types::id::{ChunkId, ClientId, Peer, RequestId};
 use cairn_core_types::message::{Identity, MasterRequest};
 
@@ -42,6 +45,8 @@ pub(crate) struct Caller {
     pub(crate) identity: Identity,
     /// The request opens a tail, and this master has received it before.
     pub(crate) repeats_open_tail: bool,
+    /// The names of the host on which the caller wants a replica of the chunk that it opens.
+    pub(crate) writer_hosts: Vec<String>,
 }
 
 /// A request that waits for a seal or for the length of a tail, and is executed afterwards.

@@ -2,6 +2,7 @@
 //! protocol, rule 1).
 
 use alloc::collections::BTreeSet;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::caller::{Caller, Parked};
@@ -53,6 +54,7 @@ struct PlacementRequest<'a> {
     options: StorageOptions,
     class: StorageClass,
     avoid: &'a [ServerId],
+    writer_hosts: &'a [String],
     /// Only a compactor may use a volume's reserve.
     is_compactor: bool,
 }
@@ -63,7 +65,7 @@ enum GrantPlan {
 }
 
 pub(super) fn on_open_chunk(env: &mut GrantEnv<'_>, caller: Caller, args: OpenChunkArgs) {
-    match plan_grant(env.cx, env.cluster, &caller.identity, args) {
+    match plan_grant(env.cx, env.cluster, &caller, args) {
         Ok(GrantPlan::Reply(reply)) => env.out.respond(&caller, Ok(reply)),
         Ok(GrantPlan::Propose(change)) => propose_grant(env, caller, change),
         Err(error) => env.out.respond(&caller, Err(error)),
@@ -81,9 +83,10 @@ fn propose_grant(env: &mut GrantEnv<'_>, caller: Caller, change: Change) {
 fn plan_grant(
     cx: &Context,
     cluster: &mut Cluster,
-    identity: &Identity,
+    caller: &Caller,
     args: OpenChunkArgs,
 ) -> Result<GrantPlan, MasterError> {
+    let Caller { identity, writer_hosts, .. } = caller;
     let OpenChunkArgs { upload, ordinal, avoid } = args;
     let entry = cx.catalog.writable_upload(identity, upload)?;
     if let Some(chunk) = entry.chunks.get(ordinal as usize).copied() {
@@ -104,7 +107,7 @@ fn plan_grant(
     cx.catalog.check_upload_quota(entry)?;
     let Upload { options, path, .. } = entry;
     let (class, options) = cx.catalog.grant_options_at(path, *options);
-    let placement = PlacementRequest { options, class, avoid: &avoid, is_compactor: false };
+    let placement = PlacementRequest { options, class, avoid: &avoid, writer_hosts, is_compactor: false };
     let members = choose_replica_servers(cx, cluster, placement)?;
     Ok(GrantPlan::Propose(Change::GrantChunk {
         upload,
@@ -166,7 +169,7 @@ pub(super) fn on_open_tail(env: &mut GrantEnv<'_>, caller: Caller, args: OpenTai
     match choose_replica_servers(
         cx,
         cluster,
-        PlacementRequest { options, class, avoid: &avoid, is_compactor },
+        PlacementRequest { options, class, avoid: &avoid, writer_hosts: &caller.writer_hosts, is_compactor },
     ) {
         Ok(members) => {
             let change = Change::GrantTail { identity: identity.clone(), file, term, members };
@@ -195,7 +198,7 @@ fn choose_replica_servers(
     cluster: &mut Cluster,
     request: PlacementRequest<'_>,
 ) -> Result<Vec<Member>, MasterError> {
-    let PlacementRequest { options, class, avoid, is_compactor } = request;
+    let PlacementRequest { options, class, avoid, writer_hosts, is_compactor } = request;
     cluster.servers.record_quorum_demand(cx.now, options.quorum);
     let (reserve, shortage) = if is_compactor {
         (0, Shortage::CompactorBlocked)
@@ -203,7 +206,9 @@ fn choose_replica_servers(
         (cx.config.min_free_bytes, Shortage::WriterBlocked)
     };
     let min_free_bytes = reserve.saturating_add(options.chunk_bytes);
-    let wanted = Wanted { count: options.replication.into(), avoid, ..Wanted::one(min_free_bytes, class) };
+    let local = &cluster.roster.servers_on(writer_hosts);
+    let wanted =
+        Wanted { count: options.replication.into(), avoid, local, ..Wanted::one(min_free_bytes, class) };
     let mut chosen = cluster.place(wanted, |_, _| true);
     // Reservations spread chunks over servers, but must not cause a rejection: most chunks use less than was
     // reserved.

@@ -274,7 +274,8 @@ impl OpenTails {
         }
     }
 
-    fn fill_status(&self, cx: &Context, status: &mut FileStatus) {
+    /// Adds the known length of its tail to a file's status.
+    pub(super) fn fill_status(&self, cx: &Context, status: &mut FileStatus) {
         if !status.growing {
             return;
         }
@@ -407,6 +408,9 @@ pub(super) fn tails_in(cx: &Context, body: &ReadRequest, reply: &MasterReply) ->
         MasterReply::Located(plan) if is_sealed_at(cx, body, plan.file) => BTreeSet::new(),
         MasterReply::Status(status) => tail(status.id).into_iter().collect(),
         MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
+        MasterReply::LocatedEntries(page) => {
+            page.entries.iter().filter_map(|entry| tail(entry.status.id)).collect()
+        }
         MasterReply::Located(plan) => tail(plan.file).into_iter().collect(),
         MasterReply::Usage(_) => match body {
             ReadRequest::Usage { path } => cx.catalog.tails_at(path).into_iter().collect(),

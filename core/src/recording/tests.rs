@@ -69,6 +69,7 @@ fn input(rng: &mut Rng) -> Input<MasterCall> {
                 stale_ms: 0,
                 time: None,
                 age_ms: 0,
+                writer_hosts: Vec::new(),
                 body: changes(rng),
             };
             Input::Message { from, message }

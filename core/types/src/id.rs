@@ -125,6 +125,12 @@ impl Address {
     pub fn new(text: &str) -> Address {
         Address(Arc::from(text))
     }
+
+    /// Returns the host name or IP address, without the port and without brackets.
+    pub fn host(&self) -> &str {
+        let host = self.0.rsplit_once(':').map_or(&*self.0, |(host, _)| host);
+        host.trim_start_matches('[').trim_end_matches(']')
+    }
 }
 
 impl fmt::Display for Address {

@@ -10,6 +10,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod access;
+pub mod blocks;
 pub mod codec;
 pub mod config;
 pub mod consensus;

@@ -20,6 +20,7 @@ use crate::clock::HostClock;
 use crate::edit::Recent;
 use crate::features::KnownLevel;
 use crate::holds::Holds;
+use crate::host::HostOptions;
 use cairn_node::connection::Budget;
 use cairn_node::entropy::random_u64;
 use cairn_node::environment::Node;
@@ -40,7 +41,7 @@ pub struct Cluster {
 struct Handle {
     mailbox: Mailbox<Client>,
     config: ClientConfig,
-    /// The error that every call returns if the configured master addresses are invalid.
+    /// The error that every call returns if the configured master addresses or host are invalid.
     options_error: Option<String>,
     silence: Silence,
     last_notice: Arc<Mutex<Option<String>>>,
@@ -64,6 +65,7 @@ pub struct ClusterBuilder {
     options: ClientOptions,
     identity: Option<Identity>,
     membership: Option<Membership>,
+    host: HostOptions,
 }
 
 impl ClusterBuilder {
@@ -117,8 +119,24 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the name or IP address of the host on which the client runs. Reads prefer a chunkserver on that
+    /// host, and then one in its rack. The default is `$CAIRN_HOST`, or else this machine's host name and the
+    /// addresses of its network interfaces. Set it in a container that has its own network.
+    pub fn host(mut self, host: impl Into<String>) -> ClusterBuilder {
+        self.host.name = Some(host.into());
+        self
+    }
+
+    /// Requests the first replica of each new chunk on the client's [host](ClusterBuilder::host), if a healthy
+    /// chunkserver there has room on a suitable medium. Off by default, because a single busy writer would
+    /// fill that chunkserver first.
+    pub fn local_writes(mut self, is_enabled: bool) -> ClusterBuilder {
+        self.host.has_local_writes = is_enabled;
+        self
+    }
+
     /// Starts the client. It connects lazily; use [`Cluster::ping`] to check connectivity. If a master
-    /// address is invalid, every operation fails with that error.
+    /// address or the host is invalid, every operation fails with that error.
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
@@ -126,7 +144,7 @@ impl ClusterBuilder {
         let options = self.options;
         let options_error = match options.validate() {
             Err(error @ ConfigError::Value { key: "masters", .. }) => Some(error.to_string()),
-            _ => None,
+            _ => self.host.error(),
         };
         let membership = self.membership.unwrap_or_else(|| membership::of(&options));
         let identity = self.identity.unwrap_or_else(|| identity::of(&options, &membership));
@@ -142,10 +160,11 @@ impl ClusterBuilder {
         let clock = Arc::new(HostClock::new(node.clock, mailbox.clone()));
         let last_notice: Arc<Mutex<Option<String>>> = Arc::default();
         let notice = last_notice.clone();
-        let node = node.with_listener(move |text| {
+        let mut node = node.with_listener(move |text| {
             *notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.to_owned());
         });
-        let client = Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
+        let mut client = Client::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
+        self.host.install(&mut client, &mut node);
         let orphaned_queue = Mutex::new(Some(crate::task::spawn(client, node)));
         let config = options.tuning;
         let recent = Mutex::default();
@@ -209,7 +228,12 @@ impl Cluster {
 
     /// Returns a builder for a client with custom settings.
     pub fn builder() -> ClusterBuilder {
-        ClusterBuilder { options: ClientOptions::default(), identity: None, membership: None }
+        ClusterBuilder {
+            options: ClientOptions::default(),
+            identity: None,
+            membership: None,
+            host: HostOptions::default(),
+        }
     }
 
     /// Returns a handle that shares this one's connections but acts as another user, for all its requests and

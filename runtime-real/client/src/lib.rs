@@ -42,9 +42,11 @@ mod features;
 mod feeds;
 mod follower;
 mod holds;
+mod host;
 mod identity;
 mod inodes;
 mod links;
+mod locations;
 mod members;
 pub mod membership;
 mod mirror;
@@ -70,6 +72,7 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core_client::compaction::Cleaned;
+pub use cairn_core_client::locations::{BlockLocation, LocatedStatus, ReplicaLocation};
 pub use cairn_core_client::mirror::{
     CycleReport, MirrorError, MirrorOptions, Mismatch, MismatchKind, Side, VerifyReport,
 };
@@ -100,6 +103,7 @@ pub use errno::errno;
 pub use feeds::Watch;
 pub use follower::FileFollower;
 pub use identity::current as current_identity;
+pub use locations::LocatedListing;
 pub use mirror::Mirror;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;

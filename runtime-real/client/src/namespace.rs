@@ -13,7 +13,7 @@ use cairn_core_types::time::UnixMs;
 use super::{Boxed, Cluster, Result};
 
 /// The number of entries per page.
-const PAGE: u32 = 1000;
+pub(super) const PAGE: u32 = 1000;
 /// The number of chunks examined per page of a scan.
 const FSCK_PAGE: u32 = 10_000;
 /// The maximum total length of the paths deleted in one request. Masters accept requests of up to 1 MiB.

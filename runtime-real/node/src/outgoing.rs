@@ -97,11 +97,21 @@ impl<I: Inbox> Outgoing<I> {
     /// Sends a request or session message to the node at `address`. Must be called on the tokio runtime.
     pub fn send(&mut self, address: Address, message: Message) {
         match message {
-            Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
+            Message::MasterRequest {
+                client,
+                request,
+                identity,
+                stale_ms,
+                time,
+                age_ms,
+                writer_hosts,
+                body,
+            } => {
+                let options = control::RequestOptions { stale_ms, time, age_ms, writer_hosts: &writer_hosts };
                 self.call(
                     address,
                     request,
-                    control::request_to_proto(client, request, &identity, stale_ms, time, age_ms, &body),
+                    control::request_to_proto(client, request, &identity, options, &body),
                 );
             }
             Message::FromServer(message) => self.send_on_session(address, message),

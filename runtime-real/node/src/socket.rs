@@ -51,11 +51,13 @@ async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![literal]);
     }
     let address = address.to_owned();
-    let lookup = tokio::task::spawn_blocking(move || {
-        let _running = LOOKUPS.read().unwrap_or_else(PoisonError::into_inner);
-        Ok(std::net::ToSocketAddrs::to_socket_addrs(&address)?.collect())
-    });
-    lookup.await?
+    tokio::task::spawn_blocking(move || look_up(address)).await?
+}
+
+/// Resolves a name on the calling thread, which it blocks.
+pub fn look_up(address: impl std::net::ToSocketAddrs) -> io::Result<Vec<SocketAddr>> {
+    let _running = LOOKUPS.read().unwrap_or_else(PoisonError::into_inner);
+    Ok(address.to_socket_addrs()?.collect())
 }
 
 /// Waits for the name lookups in flight, and delays new ones until the result is dropped. A process must do

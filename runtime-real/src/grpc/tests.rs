@@ -126,6 +126,7 @@ fn request(number: u64, body: MasterRequest) -> Message {
         client: ClientId(7),
         stale_ms: 0,
         age_ms: 0,
+        writer_hosts: Vec::new(),
         request: RequestId(number),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
         body,

@@ -132,6 +132,7 @@ async fn fetch_status(calls: &Calls) -> Result<ClusterStatus, MasterError> {
         client: ClientId(0),
         stale_ms: 0,
         age_ms: 0,
+        writer_hosts: Vec::new(),
         request: RequestId(0),
         identity,
         body,

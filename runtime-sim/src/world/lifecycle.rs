@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use cairn_consensus::Member;
 use cairn_core::access::{Access, Secret};
 use cairn_core::chunkserver::{Chunkserver, ChunkserverSetup};
-use cairn_core::client::{Client, ClientSetup};
+use cairn_core::client::{Client, ClientSetup, Host};
 use cairn_core::config::{ChunkserverConfig, ClientConfig, MasterConfig};
 use cairn_core::driver::drive;
 use cairn_core::id::{Address, BootId, ProcessId};
@@ -110,14 +110,28 @@ impl World {
         identity: Identity,
         masters: &[impl AsRef<str>],
     ) -> ClientHandle {
+        self.start_client_on(Host::default(), name, config, identity, masters)
+    }
+
+    /// Starts a client that takes the chunkservers on `host` for its neighbors. It still fails separately.
+    pub fn start_client_on(
+        &self,
+        host: Host,
+        name: &str,
+        config: ClientConfig,
+        identity: Identity,
+        masters: &[impl AsRef<str>],
+    ) -> ClientHandle {
         let masters = addresses(masters);
         self.start_machine(name, 0, move |params| {
-            Client::new(ClientSetup {
+            let mut client = Client::new(ClientSetup {
                 config: config.clone(),
                 seed: params.seed,
                 identity: identity.clone(),
                 masters: masters.clone(),
-            })
+            });
+            client.set_host(host.clone());
+            client
         });
         ClientHandle { world: self.clone(), name: name.to_string() }
     }

@@ -189,6 +189,7 @@ pub fn request(number: u64, body: MasterRequest) -> Message {
         client,
         stale_ms: 0,
         age_ms: 0,
+        writer_hosts: Vec::new(),
         request,
         identity: Default::default(),
         body,

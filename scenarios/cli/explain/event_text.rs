@@ -59,6 +59,7 @@ fn describe_call(request: &ClientRequest) -> String {
         ClientRequest::PublishSmall { file, .. } => {
             format!("PublishSmall path={:?} len={}", file.path, file.data.len())
         }
+        ClientRequest::SetHost(host) => format!("SetHost {host:?}"),
         ClientRequest::Age => "Age".into(),
         ClientRequest::SetClock { at_zero, .. } => format!("SetClock {}", at_zero.as_nanos()),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),

@@ -201,6 +201,7 @@ impl Walk {
             | ClientRequest::Fetch(_)
             | ClientRequest::Delegations(_)
             | ClientRequest::SetClock { .. }
+            | ClientRequest::SetHost(_)
             | ClientRequest::Age => About::default(),
         }
     }

@@ -105,6 +105,7 @@ impl Writer {
             client: ClientId(u64::from(self.number) + 1),
             stale_ms: 0,
             age_ms: 0,
+            writer_hosts: Vec::new(),
             request: RequestId(request),
             identity: root(),
             body,

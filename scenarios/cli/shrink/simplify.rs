@@ -19,10 +19,11 @@ const SIMPLIFICATION_WORLDS: u64 = 2;
 type Edit = fn(&Plan) -> Option<Plan>;
 
 /// All simplifications, starting with those that make runs cheaper.
-const EDITS: [(&str, Edit); 19] = [
+const EDITS: [(&str, Edit); 20] = [
     ("no final phases", |p| edited(p, |p| p.phases.iter_mut().for_each(BTreeSet::clear))),
     ("the usual limits", |p| edited(p, |p| p.shape.limits = small_limits())),
     ("the usual mix of calls", |p| edited(p, |p| p.shape.mix = Mix::default())),
+    ("no client beside a chunkserver", |p| edited(p, |p| p.shape.client_hosts.clear())),
     ("only root", |p| edited(p, |p| p.ordinary_users = false)),
     ("shorter chaos", |p| edited(p, shorten_chaos)),
     ("half the chaos", |p| edited(p, |p| p.chaos_ms /= 2)),

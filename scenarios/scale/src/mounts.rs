@@ -40,7 +40,16 @@ pub(crate) fn request_message(
     identity: Identity,
     body: MasterRequest,
 ) -> Box<Message> {
-    Box::new(Message::MasterRequest { client, request, identity, stale_ms: 0, time: None, age_ms: 0, body })
+    Box::new(Message::MasterRequest {
+        client,
+        request,
+        identity,
+        stale_ms: 0,
+        time: None,
+        age_ms: 0,
+        writer_hosts: Vec::new(),
+        body,
+    })
 }
 
 #[derive(Default)]

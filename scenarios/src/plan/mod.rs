@@ -193,6 +193,7 @@ fn draw_shape(seed: u64, choices: &Choices) -> Shape {
     if choices.incidents.contains(&Incident::ServerLoss) {
         incidents::add_spare_server(&mut shape);
     }
+    shape.client_hosts = shape::ClientHost::draw(seed, shape.servers.len());
     if !choices.is_bulky && Rng::stream(seed, "reports").chance(3, 4) {
         shape.master.block_report_ms *= 3;
     }

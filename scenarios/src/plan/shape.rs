@@ -29,6 +29,9 @@ pub struct Shape {
     pub servers: Vec<ServerShape>,
     /// The number of client machines.
     pub clients: usize,
+    /// The hosts that the clients and mounts take in turn. If absent, none is beside a chunkserver.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_hosts: Vec<ClientHost>,
     /// The number of users, spread over the clients.
     pub users: usize,
     /// The storage options that files use.
@@ -54,6 +57,30 @@ pub struct Shape {
     /// The weights of the programs that choose their calls during the run.
     #[serde(default, skip_serializing_if = "Mix::is_uniform")]
     pub mix: Mix,
+}
+
+/// The host of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClientHost {
+    /// The indexes of the chunkservers on it.
+    pub servers: Vec<usize>,
+    /// Whether the client requests a replica of each new chunk there.
+    pub local_writes: bool,
+}
+
+impl ClientHost {
+    /// Draws the hosts for a cluster of this many chunkservers.
+    pub fn draw(seed: u64, servers: usize) -> Vec<ClientHost> {
+        let mut rng = Rng::stream(seed, "client hosts");
+        let count = rng.below(4);
+        let host = |_| {
+            let neighbors = if rng.chance(1, 4) { 2 } else { 1 };
+            let servers = (0..neighbors).map(|_| rng.below(servers as u64) as usize).collect();
+            ClientHost { servers, local_writes: rng.chance(1, 2) }
+        };
+        (0..count).map(host).collect()
+    }
 }
 
 /// The settings of a secure cluster.
@@ -113,6 +140,7 @@ impl Default for Shape {
             drift_ppm: 100,
             disk_slow_factor: 1,
             members: None,
+            client_hosts: Vec::new(),
             limits: small_limits(),
             mix: Mix::default(),
         }

@@ -287,6 +287,7 @@ pub(super) fn draw(seed: u64) -> Plan {
     let mut shape = draw_shape(&mut stream("shape"), &choices, has_mounts);
     shape.limits = limits::draw(seed);
     shape.mix = Mix::draw(seed);
+    shape.client_hosts = super::shape::ClientHost::draw(seed, shape.servers.len());
     let (mut injections, chaos_ms) = draw_faults(&mut stream("faults"), &choices, &shape);
     let mut users = draw_users(seed, &choices, &shape, chaos_ms);
     suit_old_disks(&injections, &mut shape, &mut users);

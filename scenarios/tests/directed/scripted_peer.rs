@@ -146,6 +146,7 @@ async fn send_request(world: &World, body: MasterRequest) -> RequestId {
             client,
             stale_ms: 0,
             age_ms: 0,
+            writer_hosts: Vec::new(),
             request,
             identity: root(),
             body,

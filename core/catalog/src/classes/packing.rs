@@ -97,6 +97,11 @@ impl Catalog {
             MasterReply::Entries { entries, .. } => {
                 entries.iter_mut().for_each(|entry| entry.pack_key = self.pack_key(entry.node));
             }
+            MasterReply::LocatedEntries(page) => {
+                page.entries
+                    .iter_mut()
+                    .for_each(|entry| entry.status.pack_key = self.pack_key(entry.status.node));
+            }
             MasterReply::Changed(changed) => {
                 let Some(delegation) = &mut changed.loan else { return };
                 // Nothing below a delegated directory has a class of its own.

@@ -134,9 +134,9 @@ impl ConflictCheck<'_> {
             }
         }
         match request {
-            MasterRequest::List { path, .. } | MasterRequest::OpenDirectory { path, .. } => {
-                self.entries(path)
-            }
+            MasterRequest::List { path, .. }
+            | MasterRequest::ListLocated { path, .. }
+            | MasterRequest::OpenDirectory { path, .. } => self.entries(path),
             // Any holder may have queued deletions.
             MasterRequest::ListTrash { .. } => self.touched.extend(self.delegated.keys()),
             _ => {}

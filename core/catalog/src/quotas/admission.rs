@@ -46,6 +46,11 @@ impl Catalog {
                     status.write_access.has_writer = self.has_writer(status.node);
                 }
             }
+            MasterReply::LocatedEntries(page) => {
+                for entry in &mut page.entries {
+                    entry.status.write_access.has_writer = self.has_writer(entry.status.node);
+                }
+            }
             MasterReply::Status(status) if !status.directory => fill(status.node, &mut status.write_access),
             MasterReply::Edited { edits } => {
                 for edit in edits {

@@ -429,6 +429,7 @@ impl Memory {
             | ClientRequest::Read { .. }
             | ClientRequest::Release { .. }
             | ClientRequest::SetClock { .. }
+            | ClientRequest::SetHost(_)
             | ClientRequest::Age => Dependency::Independent,
             _ => Dependency::EarlierChanges,
         }

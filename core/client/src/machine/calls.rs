@@ -47,6 +47,10 @@ impl Client {
                 self.requests.clock = Some((at_zero, is_precise));
                 effects.reply(call, Ok(ClientResponse::Done));
             }
+            ClientRequest::SetHost(host) => {
+                self.set_host(host);
+                effects.reply(call, Ok(ClientResponse::Done));
+            }
             ClientRequest::Master(body) => {
                 self.request_master(requester.identity, body, Origin::Call(call), effects);
             }

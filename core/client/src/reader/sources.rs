@@ -5,17 +5,25 @@ use alloc::vec::Vec;
 
 use super::ByteRange;
 use super::cache::LocationCache;
+use super::locality::{Distance, Locality};
 use crate::action::Context;
 use cairn_core_types::config::{ClientConfig, ms};
 use cairn_core_types::erasure::GfKernel;
 use cairn_core_types::id::{CallId, Peer, ServerId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::message::{ReadMessage, ReplicaPlace, SealedChunk};
+use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
+
+/// A nearby server is preferred until it has this many of the client's reads in flight. By default, a
+/// chunkserver rejects more than 64 on one connection.
+const MAX_NEARBY_READS: Limit<u32> = Limit::new("reads.nearby_in_flight", 48, 1);
 
 /// A replica's sort key. Lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     is_avoided: bool,
+    distance: Distance,
     reads: u32,
 }
 
@@ -24,6 +32,7 @@ pub(super) struct Rank {
 pub(crate) struct Sources {
     pub(crate) cache: LocationCache,
     pub(crate) gf_kernel: GfKernel,
+    pub(crate) locality: Locality,
     last_read: u64,
     /// The call that is waiting for each read in flight.
     owners: BTreeMap<u64, CallId>,
@@ -84,6 +93,7 @@ impl Sources {
         Sources {
             cache: LocationCache::new(cache_entries),
             gf_kernel: GfKernel::PLAIN,
+            locality: Locality::default(),
             last_read: 0,
             owners: BTreeMap::new(),
             load: BTreeMap::new(),
@@ -100,8 +110,8 @@ impl Sources {
         self.owners.get(&read).copied()
     }
 
-    /// Chooses an untried replica, preferring one that is not suspect and then the least busy. Ties are
-    /// broken randomly.
+    /// Chooses an untried replica, preferring one that is not suspect, then the nearest, and then the least
+    /// busy. Ties are broken randomly.
     pub(super) fn choose(
         &self,
         cx: &mut Context<'_>,
@@ -112,14 +122,23 @@ impl Sources {
         let rank = |replica: &ReplicaPlace| self.rank(now, replica);
         let untried = || replicas.iter().filter(|replica| !tried.contains(&replica.server));
         let best = untried().map(rank).min()?;
+        if best.distance == Distance::SameRack {
+            reached!("client.read_in_rack");
+        }
         let ties: Vec<&ReplicaPlace> = untried().filter(|replica| rank(replica) == best).collect();
         cx.rng.pick(&ties).map(|replica| (*replica).clone())
     }
 
     pub(super) fn rank(&self, now: Time, replica: &ReplicaPlace) -> Rank {
+        let reads = self.load.get(&replica.server).map_or(0, |load| load.reads);
         Rank {
             is_avoided: self.is_suspect(now, replica.server) || replica.slow,
-            reads: self.load.get(&replica.server).map_or(0, |load| load.reads),
+            distance: if reads < MAX_NEARBY_READS.get() {
+                self.locality.distance(replica)
+            } else {
+                Distance::Remote
+            },
+            reads,
         }
     }
 
@@ -132,6 +151,23 @@ impl Sources {
         let timeout = ms(config.read_timeout_ms.max(1));
         let late = self.average_latency.map_or(timeout.0 / 100, |average_latency| average_latency.0 * 4);
         Span(late.clamp(timeout.0 / 1_000, timeout.0 / 20))
+    }
+
+    /// The same for the next read of `replica`, one of `replicas`. The only replica on this host gets all reads,
+    /// so each of them is also given the time for those that are ahead of it.
+    pub(super) fn replica_late_after(
+        &self,
+        config: &ClientConfig,
+        replica: &ReplicaPlace,
+        replicas: &[ReplicaPlace],
+    ) -> Span {
+        let late = self.late_after(config);
+        let local = replicas.iter().filter(|other| self.locality.distance(other) == Distance::SameHost);
+        if !local.map(|local| local.server).eq([replica.server]) {
+            return late;
+        }
+        let ahead = self.load.get(&replica.server).map_or(0, |load| load.reads);
+        Span((late.0 * (1 + u64::from(ahead))).min(ms(config.read_timeout_ms.max(1)).0 / 20))
     }
 
     /// The same for a decode request, which takes two round trips.

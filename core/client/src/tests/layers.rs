@@ -5,8 +5,8 @@ use cairn_core_testkit::layers::Structure;
 
 /// The modules of the client, lowest layer first.
 const LAYERS: &[&[&str]] = &[
-    &["action", "extents", "handles", "join", "retry", "timers"],
-    &["compaction", "delegation", "mirror", "reader", "requests", "suspects"],
+    &["action", "extents", "handles", "host", "join", "retry", "timers"],
+    &["compaction", "delegation", "locations", "mirror", "reader", "requests", "suspects"],
     &["appender", "follower", "writer"],
     &["edits"],
     &["drafts"],

@@ -31,6 +31,8 @@ pub(crate) struct Wanted<'a> {
     pub(crate) racks: &'a [String],
     /// Servers that are used only if the others do not suffice.
     pub(crate) avoid: &'a [ServerId],
+    /// The servers on the writer's host. See [`Search::local`].
+    pub(crate) local: &'a [ServerId],
     pub(crate) needs_best_medium: bool,
     pub(crate) allows_draining: bool,
 }
@@ -44,6 +46,7 @@ impl Wanted<'_> {
             class,
             racks: &[],
             avoid: &[],
+            local: &[],
             needs_best_medium: false,
             allows_draining: false,
         }
@@ -119,8 +122,13 @@ impl Cluster {
         });
         let mut pools = roster.pools(class, ram);
         pools.retain(|(tier, _)| is_good_enough(*tier));
-        let mut search =
-            Search { pools: &pools, floor, candidate: &mut candidate, is_any_slow: &|| *is_any_slow };
+        let mut search = Search {
+            pools: &pools,
+            floor,
+            local: wanted.local,
+            candidate: &mut candidate,
+            is_any_slow: &|| *is_any_slow,
+        };
         search.choose(wanted.count, wanted.racks, rng)
     }
 

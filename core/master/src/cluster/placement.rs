@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use super::pool::{Pool, Rack, random_order};
 use super::racks::Spread;
 use cairn_core_types::id::{Address, ServerId, VolumeId};
+use cairn_core_types::reached;
 use cairn_core_types::rng::Rng;
 
 /// The number of equally ranked servers among which free space and load decide. It also bounds the share of
@@ -48,6 +49,9 @@ pub(super) struct Search<'a> {
     pub(super) pools: &'a [(u8, &'a Pool)],
     /// The free bytes that a volume needs.
     pub(super) floor: u64,
+    /// The servers on the writer's host. One of them is chosen first, if it is healthy and ranks as well as
+    /// any other.
+    pub(super) local: &'a [ServerId],
     /// Returns a server's offer, if it can take the replica.
     pub(super) candidate: &'a mut dyn FnMut(ServerId, &mut Rng) -> Option<Candidate>,
     /// Whether any server that can take the replica is slow. Called only if an avoided server is sampled.
@@ -141,7 +145,26 @@ impl Search<'_> {
                 }
             }
         }
+        if chosen.is_empty() && !self.local.is_empty() {
+            let local = self.local_finalists(spread, rng);
+            if !local.candidates.is_empty() && local.rank <= finalists.rank {
+                reached!("placement.on_writers_host");
+                return local.candidates;
+            }
+            reached!("placement.writers_host_unfit");
+        }
         finalists.candidates
+    }
+
+    /// Returns the best-ranked of the healthy servers on the writer's host.
+    fn local_finalists(&mut self, spread: &Spread<'_>, rng: &mut Rng) -> Finalists {
+        let mut finalists = Finalists::default();
+        for id in self.local {
+            if let Some(c) = (self.candidate)(*id, rng).filter(|c| !c.avoid && !c.slow) {
+                finalists.offer((false, spread.rack_load(&c.rack), c.tier, false, false), c);
+            }
+        }
+        finalists
     }
 }
 
@@ -182,6 +205,7 @@ mod tests {
         let mut search = Search {
             pools: &[(0, &best), (1, &any)],
             floor: 0,
+            local: &[],
             candidate: &mut |id, _| all.iter().find(|c| c.server == id).cloned(),
             is_any_slow: &|| all.iter().any(|c| c.slow),
         };

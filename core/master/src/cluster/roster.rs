@@ -4,7 +4,7 @@
 //! dies, revives or changes its drain state. In between, reservations only lower a server's free space. The
 //! pools therefore list every server that has room, and their users check each one against the registry.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -13,7 +13,7 @@ use super::pool::{Pool, Slot};
 use crate::cluster::candidates::RamPolicy;
 use crate::servers::Server;
 use cairn_core_types::config::MAX_REPLICATION;
-use cairn_core_types::id::ServerId;
+use cairn_core_types::id::{Address, ServerId};
 use cairn_core_types::message::{Medium, StorageClass, VolumeCondition, VolumeStatus};
 
 /// The indexes of the pools. `DISKS` includes the SSDs.
@@ -30,6 +30,7 @@ enum Tally {
 /// What one live server contributes.
 #[derive(Clone, Debug, PartialEq)]
 struct Entry {
+    address: Address,
     rack: String,
     is_usable: bool,
     /// Whether it can host new shards.
@@ -64,6 +65,7 @@ impl Entry {
             }
         }
         Entry {
+            address: server.address.clone(),
             rack: server.rack.clone(),
             is_usable: server.is_usable(),
             is_host: !is_draining && server.has_disk(),
@@ -84,6 +86,8 @@ impl Entry {
 pub(crate) struct Roster {
     entries: BTreeMap<ServerId, Entry>,
     pools: [Pool; 3],
+    /// The servers by the host in their address, in lower case.
+    by_host: BTreeSet<(String, ServerId)>,
     usable: usize,
     hosts_by_rack: BTreeMap<String, usize>,
     /// How often each value occurs in [`Entry::utilization`].
@@ -104,6 +108,15 @@ impl Roster {
     /// Returns, for each rack, the number of live servers that have a disk and are not draining.
     pub(crate) fn hosts_by_rack(&self) -> Vec<usize> {
         self.hosts_by_rack.values().copied().collect()
+    }
+
+    /// Returns the live servers that advertise one of these host names or IP addresses.
+    pub(crate) fn servers_on(&self, hosts: &[String]) -> Vec<ServerId> {
+        let on_host = |host: &String| {
+            let host = host.to_ascii_lowercase();
+            self.by_host.range((host.clone(), ServerId(0))..=(host, ServerId(u64::MAX))).map(|(_, id)| *id)
+        };
+        hosts.iter().flat_map(on_host).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns the capacity and the free bytes of the live servers, as of their last heartbeats.
@@ -150,6 +163,13 @@ impl Roster {
             return;
         }
         let old = self.entries.remove(&id);
+        if old.as_ref().map(|entry| &entry.address) != new.as_ref().map(|entry| &entry.address) {
+            let key = |entry: &Entry| (entry.address.host().to_ascii_lowercase(), id);
+            if let Some(entry) = &old {
+                self.by_host.remove(&key(entry));
+            }
+            self.by_host.extend(new.as_ref().map(key));
+        }
         let racks = self.pools[DISKS].racks.len();
         for (index, pool) in self.pools.iter_mut().enumerate() {
             let [old, new] = [&old, &new].map(|entry| entry.as_ref().and_then(|entry| entry.slot(index)));
@@ -236,6 +256,7 @@ impl Cluster {
         let is_current = |id: &ServerId| match (self.roster.entries.get(id), self.roster_entry(*id)) {
             (Some(old), Some(new)) => {
                 (&old.rack, old.is_usable, old.is_host) == (&new.rack, new.is_usable, new.is_host)
+                    && old.address == new.address
                     && old.room.iter().zip(new.room).all(|(old, new)| *old >= new)
             }
             (old, new) => old.is_none() && new.is_none(),

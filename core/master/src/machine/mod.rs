@@ -152,9 +152,18 @@ impl Machine for Master {
 impl Master {
     fn on_message(&mut self, from: Peer, message: Message, effects: &mut MasterEffects) {
         match message {
-            Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
+            Message::MasterRequest {
+                client,
+                request,
+                identity,
+                stale_ms,
+                time,
+                age_ms,
+                writer_hosts,
+                body,
+            } => {
                 let key = RequestKey { client, request };
-                let caller = Caller { peer: from, key, identity, repeats_open_tail: false };
+                let caller = Caller { peer: from, key, identity, repeats_open_tail: false, writer_hosts };
                 let timing = RequestTiming { max_staleness_ms: stale_ms, client_time: time, age_ms };
                 self.on_request(caller, timing, body, effects);
             }

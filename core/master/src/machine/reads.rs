@@ -8,6 +8,7 @@ use crate::access::list_members;
 use crate::caller::{Caller, Parked};
 use crate::class_progress::ProgressCheck;
 use crate::context::{MAX_EXTENTS, MAX_PAGE};
+use crate::reads::located::PageLocator;
 use crate::reads::stale::{self, MAX_PLACES};
 use crate::reads::{self, LocateEnv};
 use crate::snapshots::diffs::DiffArgs;
@@ -39,6 +40,12 @@ impl Master {
                 let EntryPage { entries, more } =
                     self.cx.catalog.list(identity, &path, after.as_deref(), limit)?;
                 Ok(MasterReply::Entries { entries, more })
+            }
+            ReadRequest::ListLocated { path, after, limit } => {
+                let listed =
+                    self.cx.catalog.list(identity, &path, after.as_deref(), limit.min(MAX_PAGE.get()))?;
+                let locator = PageLocator::new(&self.cx, &mut self.cluster, &self.leader.tails, identity);
+                locator.locate(listed).map(MasterReply::LocatedEntries)
             }
             ReadRequest::OpenDirectory { path, directory, limit } => {
                 let status = self.cx.catalog.stat(identity, &path)?;

@@ -1,6 +1,7 @@
 //! Read plans: which chunkservers a client asks for each extent of a file.
 
 mod degraded;
+pub(super) mod located;
 pub(super) mod small_files;
 pub(super) mod stale;
 
@@ -57,14 +58,7 @@ pub(super) fn add_replicas(
 ) -> Result<FilePlan, MasterError> {
     let LocateEnv { cx, cluster, stripes, tails } = env;
     for extent in &mut plan.extents {
-        // The servers of an open chunk may not have reported it yet.
-        extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
-            Some(_) => cluster.open_chunk_places(cx, extent.chunk.chunk),
-            None => cluster.readable_replicas(cx, extent.chunk.chunk),
-        };
-        if extent.replicas.is_empty() {
-            extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);
-        }
+        find_replicas(cx, cluster, extent);
         if cx.catalog.has_cold() {
             // The other shards contain other users' files.
             let may_read_all_shards = !cx.access.has_members() || cx.catalog.require_root(identity).is_ok();
@@ -96,4 +90,15 @@ pub(super) fn add_replicas(
     }
     tails.fill_plan(cx, cluster, &mut plan, offset);
     Ok(plan)
+}
+
+fn find_replicas(cx: &Context, cluster: &mut Cluster, extent: &mut ExtentPlan) {
+    // The servers of an open chunk may not have reported it yet.
+    extent.replicas = match cx.catalog.open_chunk(extent.chunk.chunk) {
+        Some(_) => cluster.open_chunk_places(cx, extent.chunk.chunk),
+        None => cluster.readable_replicas(cx, extent.chunk.chunk),
+    };
+    if extent.replicas.is_empty() {
+        extent.corrupt = cluster.corrupt_replicas(cx, extent.chunk.chunk);
+    }
 }

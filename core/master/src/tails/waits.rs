@@ -38,7 +38,10 @@ impl LengthQuery {
     }
 
     pub(super) fn is_listing(&self) -> bool {
-        matches!(self.request.body, ReadRequest::List { .. } | ReadRequest::OpenDirectory { .. })
+        matches!(
+            self.request.body,
+            ReadRequest::List { .. } | ReadRequest::ListLocated { .. } | ReadRequest::OpenDirectory { .. }
+        )
     }
 
     fn retry_deadline(&self) -> Option<Time> {

@@ -157,6 +157,9 @@ impl Display for MasterReply {
             MasterReply::LogRecovery(state) => {
                 write!(f, "LogRecovery longest={:?} sealed={:?}", state.longest, state.sealed)
             }
+            MasterReply::LocatedEntries(page) => {
+                write!(f, "LocatedEntries count={} more={}", page.entries.len(), page.more)
+            }
             MasterReply::SmallFiles(found) => {
                 write!(f, "SmallFiles count={} extents={}", found.files.len(), found.plan.extents.len())
             }

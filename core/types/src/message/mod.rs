@@ -10,6 +10,7 @@ mod display;
 mod duties;
 mod edit;
 mod feed;
+mod located;
 mod log_recovery;
 mod quotas;
 mod reply;
@@ -34,6 +35,7 @@ pub use delegations::*;
 pub use duties::*;
 pub use edit::*;
 pub use feed::*;
+pub use located::*;
 pub use log_recovery::*;
 pub use quotas::*;
 pub use reply::*;
@@ -52,6 +54,8 @@ pub use trash::*;
 #[doc(hidden)]
 pub use {DelegatedChange as LentChange, Delegation as Loan, UnauthenticatedPeer as Stranger};
 
+use alloc::string::String;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +89,9 @@ pub enum Message {
         time: Option<crate::time::UnixNs>,
         /// For the retry of a change: the time since its first attempt. Otherwise 0.
         age_ms: u64,
+        /// For a request that opens a chunk: the names and IP addresses of the host on which the writer wants
+        /// one replica. Masters of earlier releases ignore them.
+        writer_hosts: Vec<String>,
         body: MasterRequest,
     },
     /// Master to client.

@@ -249,4 +249,6 @@ pub enum MasterReply {
         /// Those with a change feed.
         feeds: Vec<String>,
     },
+    /// A page of a directory, with the blocks of its files.
+    LocatedEntries(super::LocatedPage),
 }

@@ -1596,6 +1596,22 @@ requests! { $
         rules: READ,
         paths: [path],
     }
+    /// Like `List`, with the blocks of each file. A file that the caller may not read has one block without
+    /// chunkservers. → [`MasterReply::LocatedEntries`]
+    ListLocated {
+        /// The path of the directory.
+        path: String,
+        /// Only names after this one.
+        after: Option<String>,
+        /// The maximum number of results, capped at 1,000. A page of files with many extents ends earlier.
+        limit: u32,
+    } => {
+        route: Read,
+        rpc: ListLocated(ListLocatedRequest) -> ListLocatedReply, list_located_reply { LocatedEntries },
+        line: ("ListLocated path={path:?} after={after:?} limit={limit}"),
+        rules: Rules { read_subject: Subject::Path(path), ..READ },
+        paths: [path],
+    }
 }
 
 fn collect_paths<'a>(paths: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {

@@ -98,6 +98,9 @@ impl RandomDeserializer {
             MasterReply::Entries { entries, .. } => {
                 entries.iter_mut().for_each(|entry| self.make_status_valid(entry))
             }
+            MasterReply::LocatedEntries(page) => {
+                page.entries.iter_mut().for_each(|entry| self.make_status_valid(&mut entry.status))
+            }
             MasterReply::Edited { edits } => {
                 for edit in edits {
                     if let Edited::Made(status) = edit {

@@ -196,6 +196,7 @@ fn control_messages() -> Vec<(&'static str, Message)> {
         client: ClientId(9),
         stale_ms: 0,
         age_ms: 0,
+        writer_hosts: Vec::new(),
         request: RequestId(2),
         identity: Identity { user: "ann".into(), groups: vec!["staff".into()] },
         body: MasterRequest::Mkdir { path: "/d".into(), parents: true, mode: 0o755 },

@@ -19,7 +19,8 @@ fn stat() -> MasterRequest {
 }
 
 fn streamed(id: u64, body: &MasterRequest) -> StreamedRequest {
-    let request = request_to_proto(ClientId(7), RequestId(id), &Identity::default(), 0, None, 0, body);
+    let request =
+        request_to_proto(ClientId(7), RequestId(id), &Identity::default(), Default::default(), body);
     let (method, request, _) = encode_call(request).unwrap();
     StreamedRequest { request_id: id, method: method.into(), request: request.into() }
 }

@@ -142,6 +142,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 MasterRequest::Stat { .. }
                     | MasterRequest::StatFile { .. }
                     | MasterRequest::List { .. }
+                    | MasterRequest::ListLocated { .. }
                     | MasterRequest::OpenDirectory { .. }
                     | MasterRequest::Locate { .. }
                     | MasterRequest::LocateFile { .. }

@@ -285,6 +285,8 @@ pub enum Query {
     Xattrs,
     /// The small files of a directory, as a mount prefetches them.
     SmallFiles,
+    /// The blocks of the files in a directory.
+    Locations,
     Class,
     Trash,
     Snapshots,
@@ -418,7 +420,7 @@ impl Call {
             | Call::Promote { directory, .. }
             | Call::Demote { directory }
             | Call::Mirror { source: directory, .. }
-            | Call::Query { path: directory, what: Query::List | Query::SmallFiles } => {
+            | Call::Query { path: directory, what: Query::List | Query::SmallFiles | Query::Locations } => {
                 vec![(directory, Directory)]
             }
             Call::Unlink { path, .. }

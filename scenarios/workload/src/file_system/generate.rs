@@ -303,7 +303,7 @@ impl Generator<'_> {
             Kind::EndLease => Call::EndLease { politely: false },
             Kind::Lock => self.lock(),
             Kind::Look => Call::Look,
-            Kind::Query(what @ (Query::List | Query::SmallFiles)) => {
+            Kind::Query(what @ (Query::List | Query::SmallFiles | Query::Locations)) => {
                 Call::Query { path: self.directory_or_past(), what }
             }
             Kind::Query(what) => Call::Query { path: self.any_path_or_past(), what },

@@ -56,9 +56,7 @@ impl Calls {
             ClientId(caller),
             self.next_request_id(),
             &self.identity,
-            0,
-            None,
-            0,
+            control::RequestOptions::default(),
             &body,
         );
         let (path, request, decode_reply) = encode_call(request)?;

@@ -66,5 +66,11 @@ fn record(index: u64, change: Change) -> Entry {
 }
 
 fn caller(name: &str) -> Caller {
-    Caller { peer: Peer::Conn(ConnId(1)), key: REQUEST_KEY, identity: user(name), repeats_open_tail: false }
+    Caller {
+        peer: Peer::Conn(ConnId(1)),
+        key: REQUEST_KEY,
+        identity: user(name),
+        repeats_open_tail: false,
+        writer_hosts: Vec::new(),
+    }
 }

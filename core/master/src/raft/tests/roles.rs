@@ -126,8 +126,16 @@ impl Node {
         let client = ClientId(n);
         let request = RequestId(1);
         let identity = user("root");
-        let message =
-            Message::MasterRequest { client, request, identity, stale_ms: 0, age_ms: 0, time: None, body };
+        let message = Message::MasterRequest {
+            client,
+            request,
+            identity,
+            stale_ms: 0,
+            age_ms: 0,
+            writer_hosts: Vec::new(),
+            time: None,
+            body,
+        };
         self.feed(Input::Message { from: conn(n), message });
     }
 

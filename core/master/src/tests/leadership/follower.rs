@@ -22,8 +22,16 @@ fn call_stale(f: &mut Fixture, stale_ms: u64, body: MasterRequest) -> RequestRes
     f.rig.requests += 1;
     let client = ClientId(1);
     let request = RequestId(f.rig.requests);
-    let message =
-        Message::MasterRequest { client, request, identity: root(), stale_ms, age_ms: 0, time: None, body };
+    let message = Message::MasterRequest {
+        client,
+        request,
+        identity: root(),
+        stale_ms,
+        age_ms: 0,
+        writer_hosts: Vec::new(),
+        time: None,
+        body,
+    };
     f.rig.message(conn(CLIENT), message);
     f.rig.last_result(CLIENT)
 }

@@ -14,7 +14,16 @@ fn attempt(rig: &mut Rig, client: u64, request: u64, age_ms: u64) -> Result<(), 
     let request = RequestId(request);
     let identity = root();
     let body = MasterRequest::Chmod { path: "/".into(), mode: 0o700 };
-    let message = Message::MasterRequest { client, request, identity, stale_ms: 0, time: None, age_ms, body };
+    let message = Message::MasterRequest {
+        client,
+        request,
+        identity,
+        stale_ms: 0,
+        time: None,
+        age_ms,
+        writer_hosts: Vec::new(),
+        body,
+    };
     rig.message(conn(CLIENT), message);
     rig.last_result(CLIENT).map(drop)
 }

@@ -64,6 +64,7 @@ fn change_gets_the_time_that_its_client_sent() {
         identity: root(),
         stale_ms: 0,
         age_ms: 0,
+        writer_hosts: Vec::new(),
         time: Some(time),
         body,
     };

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use prost::Message as _;
 
 use super::{
-    ConvertError, MAX_CONTROL_BYTES, Wire, from_server_from_proto, request_from_proto, request_to_proto,
-    to_server_from_proto,
+    ConvertError, MAX_CONTROL_BYTES, RequestOptions, Wire, from_server_from_proto, request_from_proto,
+    request_to_proto, to_server_from_proto,
 };
 use crate::error::MasterError;
 use crate::id::RequestId;
@@ -20,10 +20,9 @@ use crate::wire::proto::envelope::{Body, Reply, reply::Outcome};
 #[inline]
 pub fn encode_control(message: &Message) -> Result<Vec<u8>, ConvertError> {
     let body = match message {
-        Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, body } => {
-            Body::MasterRequest(request_to_proto(
-                *client, *request, identity, *stale_ms, *time, *age_ms, body,
-            ))
+        Message::MasterRequest { client, request, identity, stale_ms, time, age_ms, writer_hosts, body } => {
+            let options = RequestOptions { stale_ms: *stale_ms, time: *time, age_ms: *age_ms, writer_hosts };
+            Body::MasterRequest(request_to_proto(*client, *request, identity, options, body))
         }
         Message::MasterReply { request, result } => Body::MasterReply(reply_to_proto(*request, result)),
         Message::FromServer(message) => Body::FromServer(message.to_proto()),

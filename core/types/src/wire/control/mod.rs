@@ -9,6 +9,7 @@ mod envelope;
 mod error;
 mod feed;
 mod field;
+mod located;
 mod part;
 mod quota;
 mod rpc;
@@ -16,7 +17,7 @@ mod session;
 mod standby;
 
 pub use envelope::{decode_control, decode_reply, encode_control, encode_reply};
-pub use rpc::{Rpc, request_from_proto, request_to_proto};
+pub use rpc::{RequestOptions, Rpc, request_from_proto, request_to_proto};
 
 use super::proto;
 use crate::message::{FromServer, ToServer};

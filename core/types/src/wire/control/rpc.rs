@@ -2,7 +2,7 @@
 //!
 //! The table in `message/request.rs` names the RPC and the Protobuf messages of each request.
 
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 
 use super::acl::{join_umasks, split_umasks};
 use super::{ConvertError, Wire, required, variants};
@@ -26,6 +26,15 @@ pub trait Rpc: prost::Message + Default + 'static {
     fn reply_from_proto(reply: Self::Reply) -> Result<Result<MasterReply, MasterError>, ConvertError>;
 }
 
+/// The fields of a [`Message::MasterRequest`] that most requests leave empty.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestOptions<'a> {
+    pub stale_ms: u64,
+    pub time: Option<UnixNs>,
+    pub age_ms: u64,
+    pub writer_hosts: &'a [String],
+}
+
 fn request_message(
     header: Option<proto::RequestHeader>,
     mut body: MasterRequest,
@@ -42,6 +51,7 @@ fn request_message(
         stale_ms: header.stale_ms,
         time: Wire::from_proto(header.time, "time")?,
         age_ms: header.age_ms,
+        writer_hosts: Wire::from_proto(header.writer_hosts, "writer_hosts")?,
         body,
     })
 }
@@ -61,12 +71,11 @@ macro_rules! rpcs {
             client: ClientId,
             request: RequestId,
             identity: &Identity,
-            stale_ms: u64,
-            time: Option<UnixNs>,
-            age_ms: u64,
+            options: RequestOptions<'_>,
             body: &MasterRequest,
         ) -> proto::MasterRequest {
             use proto::master_request::Body;
+            let RequestOptions { stale_ms, time, age_ms, writer_hosts } = options;
             let (body, masked_bits) = split_umasks(body);
             let header = Some(proto::RequestHeader {
                 client_id: client.to_proto(),
@@ -77,6 +86,7 @@ macro_rules! rpcs {
                 masked_bits,
                 time: time.to_proto(),
                 age_ms,
+                writer_hosts: writer_hosts.to_vec(),
             });
             let body = match &*body {
                 $(MasterRequest::$core { $($field),* } => {
@@ -137,7 +147,7 @@ variants! {
     MasterReply = proto::MasterReply, proto::master_reply::Body;
     unit Done;
     value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed,
-        Usage, FileSystem, SmallFiles, LogRecovery, Compaction, FeedPage;
+        Usage, FileSystem, SmallFiles, LogRecovery, Compaction, FeedPage, LocatedEntries;
     Feeds(proto::Feeds) { feeds }
     Standbys(proto::Standbys) { cluster, standbys }
     ChangedNodes(proto::ChangedNodes) { nodes, next }

@@ -92,7 +92,8 @@ const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
         (Topic::Mirrors, &[(Mirror, 7), (Promote, 3), (Demote, 3), (Query(Q::Verify), 1)]),
         (Topic::Holds, &[(Hold, 3), (MakeUnnamed, 2), (UseHeld, 6), (ReadHeld, 3), (EndLease, 1), (Purge, 2)]),
         (Topic::Locks, &[(Lock, 6)]),
-        (Topic::Queries, &[(Query(Q::Stat), 5), (Query(Q::List), 4), (Query(Q::Read), 7), (Query(Q::SmallFiles), 1), (Look, 1)]),
+        (Topic::Queries, &[(Query(Q::Stat), 5), (Query(Q::List), 4), (Query(Q::Read), 7), (Query(Q::SmallFiles), 1),
+                           (Query(Q::Locations), 3), (Look, 1)]),
     ]
 };
 

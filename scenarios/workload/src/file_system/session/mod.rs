@@ -9,6 +9,7 @@ mod compare;
 mod feeds;
 mod leases;
 mod library;
+mod locations;
 mod mirrors;
 mod native;
 mod observe;

@@ -75,6 +75,7 @@ impl Workspace {
             }
             (None, Query::Xattrs) => self.read_xattrs(attempt, path).await,
             (None, Query::SmallFiles) => self.read_small_files(attempt, path).await,
+            (None, Query::Locations) => self.check_locations(attempt, path).await,
             (None, Query::Class) => self.check_class(attempt, path).await,
             (None, Query::Trash) => self.check_trash(attempt).await,
             (None, Query::Snapshots) => self.check_snapshot_list(attempt).await,
@@ -106,7 +107,7 @@ impl Workspace {
         }
     }
 
-    fn check_names(&self, directory: &str, names: &[String]) -> Checked {
+    pub(super) fn check_names(&self, directory: &str, names: &[String]) -> Checked {
         let tree = self.state.tree(directory);
         let expected = tree.names_in("");
         if names == expected {
