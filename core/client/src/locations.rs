@@ -106,10 +106,10 @@ impl LocatedPages {
         if self.has_ended {
             return Ok(None);
         }
-        let LocatedPage { entries, more, servers } = self.request_page(caller).await?;
+        let LocatedPage { entries, more, servers, .. } = self.request_page(caller).await?;
         let servers: BlockServers = servers.into_iter().map(|place| (place.server, place)).collect();
         let mut page = Vec::with_capacity(entries.len());
-        for LocatedEntry { status, blocks } in entries {
+        for LocatedEntry { status, blocks, .. } in entries {
             let blocks = if blocks.is_empty() && data_length(&status) > 0 {
                 of_listed_file(caller, &status).await?
             } else {
@@ -136,10 +136,7 @@ impl LocatedPages {
         }
         let request = MasterRequest::List { path: self.path.clone(), after: self.after.clone(), limit };
         match master(caller, request).await? {
-            MasterReply::Entries { entries, more } => {
-                let entries = entries.into_iter().map(|status| LocatedEntry { status, blocks: Vec::new() });
-                Ok(LocatedPage { entries: entries.collect(), more, servers: Vec::new() })
-            }
+            MasterReply::Entries { entries, more } => Ok(LocatedPage::without_blocks(entries, more)),
             other => Err(unexpected(&other)),
         }
     }

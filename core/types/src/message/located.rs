@@ -19,6 +19,15 @@ pub struct LocatedPage {
     pub servers: Vec<BlockServer>,
 }
 
+impl LocatedPage {
+    /// Converts a page of a plain listing.
+    #[doc(hidden)]
+    pub fn without_blocks(entries: Vec<FileStatus>, more: bool) -> LocatedPage {
+        let entries = entries.into_iter().map(|status| LocatedEntry { status, blocks: Vec::new() });
+        LocatedPage { entries: entries.collect(), more, servers: Vec::new() }
+    }
+}
+
 /// An entry of a directory, and its blocks.
 #[derive(Clone, Debug, PartialEq, Hash, Serialize, Deserialize)]
 #[cfg_attr(not(feature = "building"), non_exhaustive)]
