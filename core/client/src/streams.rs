@@ -136,8 +136,7 @@ impl Streams {
             Err(error) => error,
         };
         let has_expired = matches!(error, ClientError::Master(MasterError::UploadGone(_)));
-        let may_have_lease =
-            matches!(error, ClientError::Timeout(_) | ClientError::Master(MasterError::Unavailable(_)));
+        let may_have_lease = matches!(error, ClientError::Timeout(_));
         if has_expired || may_have_lease {
             self.sessions.retire(entry.session);
         }

@@ -7,4 +7,5 @@ mod object_store;
 #[path = "../rig/mod.rs"]
 mod rig;
 mod secure;
+mod streams;
 mod whole_files;

@@ -60,6 +60,7 @@ fn describe_call(request: &ClientRequest) -> String {
             format!("PublishSmall path={:?} len={}", file.path, file.data.len())
         }
         ClientRequest::SetHost(host) => format!("SetHost {host:?}"),
+        ClientRequest::OpenStream { path, opening, .. } => format!("OpenStream path={path:?} {opening:?}"),
         ClientRequest::Age => "Age".into(),
         ClientRequest::SetClock { at_zero, .. } => format!("SetClock {}", at_zero.as_nanos()),
         ClientRequest::OpenFile { file } => format!("OpenFile {file}"),
@@ -84,6 +85,9 @@ fn describe_result(response: &ClientResult) -> String {
             format!("Batch stored={} refusal={:?}", batch.stored_bytes, batch.refusal)
         }
         Ok(ClientResponse::Moved { skipped }) => format!("Moved skipped={}", skipped.len()),
+        Ok(ClientResponse::Streaming { handle, status }) => {
+            format!("Streaming {handle} len={}", status.length)
+        }
         Ok(ClientResponse::Queue(_)) => "Queue".to_owned(),
         Ok(ClientResponse::Age(ms)) => format!("Age ms={ms:?}"),
         Ok(ClientResponse::Appended { offset }) => format!("Appended at={offset}"),

@@ -184,6 +184,7 @@ impl Walk {
             ClientRequest::PublishSmall { file, .. } => self.about_path(&file.path),
             ClientRequest::Create { path, .. }
             | ClientRequest::Open { path }
+            | ClientRequest::OpenStream { path, .. }
             | ClientRequest::OpenAppend { path, .. } => self.about_path(path),
             ClientRequest::Write { handle, .. }
             | ClientRequest::Close { handle }

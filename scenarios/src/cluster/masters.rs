@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Inspects the leader's catalog.
-    pub(crate) fn catalog<R>(&self, inspect: impl FnOnce(&Catalog) -> R) -> Option<R> {
+    pub fn catalog<R>(&self, inspect: impl FnOnce(&Catalog) -> R) -> Option<R> {
         self.master(|master| inspect(master.catalog()))
     }
 

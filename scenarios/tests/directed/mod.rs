@@ -26,6 +26,7 @@ mod scripted_peer;
 mod scrubbing;
 mod slow;
 mod split_brain;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};

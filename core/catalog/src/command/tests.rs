@@ -348,6 +348,18 @@ fn examples() -> Vec<Change> {
         },
         Change::SetLifecycle { directory: FileId(8), pause_ms: Some(9) },
         Change::ReportGrowth { files: vec![FileId(8)] },
+        Change::OpenStream {
+            identity: user(),
+            path: "/f".into(),
+            opening: StreamOpening::Append,
+            mode: 0o644,
+            options,
+            holder: FileId(8),
+            term: ExclusiveWriter(9),
+            undelete_ms,
+        },
+        Change::CloseStream { identity: user(), file: FileId(8), term: ExclusiveWriter(9) },
+        Change::ConcatInto { identity: user(), files: vec!["/a".into(), "/b".into()], undelete_ms },
     ]
 }
 
@@ -454,6 +466,9 @@ fn every_record_matches_its_golden_bytes() {
     112 00cc0000000000000001000000000000007500000000000000000900000000000000010000000000000002000000000000000300000004000000
     113 00cc000000000000000800000000000000010900000000000000
     114 00cc0000000000000001000000000000000800000000000000
+    115 00cc00000000000000010000000000000075000000000000000002000000000000002f6602000000a4010302001000000000000001000000080000000000000009000000000000002211000000000000
+    116 00cc00000000000000010000000000000075000000000000000008000000000000000900000000000000
+    117 00cc000000000000000100000000000000750000000000000000020000000000000002000000000000002f6102000000000000002f622211000000000000
     ");
 }
 
@@ -474,7 +489,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
         79..=83 | 100 | 102..=106 => Some(7),
         107..=108 | 110..=111 => Some(8),
-        112..=114 => Some(9),
+        112..=117 => Some(9),
         _ => None,
     };
     for op in 0..=u8::MAX {

@@ -289,6 +289,7 @@ fn owner_only_requests(file: FileId) -> Vec<MasterRequest> {
         R::Unlink { path: path(), directory: false, keep_ms: Some(0) },
         R::BeginUpload { path: path(), replace: true, mode: 0o644, options },
         R::Concat { sources: vec![GUEST_FILE.into()], to: path(), replace: true, mode: 0o644 },
+        R::ConcatInto { files: vec![GUEST_FILE.into(), path()] },
         R::CreateSnapshot { path: directory(), name: "new".into() },
         R::RenameSnapshot { path: directory(), from: name(), to: "new".into() },
         R::RestoreSnapshot { path: directory(), name: name(), keep_as: "new".into() },
@@ -351,6 +352,7 @@ fn ungranted_requests(
         requests.extend([
             R::OpenTail { file: status.id, term: ExclusiveWriter::NONE, avoid: Vec::new() },
             R::TakeTail { file: status.id },
+            R::CloseStream { file, term: ExclusiveWriter::NONE },
             R::SetXattr { file, name: "user.a".into(), value: Some(Vec::new()), exists: None },
             R::SetModified { path: FILE.into(), modified: UnixMs(1) },
             R::SetAttributes { file, mode: None, owner: None, group: None, modified: Some(UnixMs(1)) },

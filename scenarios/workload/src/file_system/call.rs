@@ -2,6 +2,7 @@
 //!
 //! Paths are relative to the workload's directory and begin with `/`. The empty path is that directory.
 
+use cairn_core::message::StreamOpening;
 use serde::{Deserialize, Serialize};
 
 use super::attempt::is_default;
@@ -56,6 +57,21 @@ pub enum Call {
         /// As in [`Call::Store`].
         #[serde(default, skip_serializing_if = "is_default")]
         overwrite: bool,
+    },
+    /// Appends files to another one, and deletes them.
+    ConcatInto {
+        target: String,
+        sources: Vec<String>,
+    },
+    /// Writes a file as its only writer. Others work between the two pieces.
+    Stream {
+        path: String,
+        opening: StreamOpening,
+        pieces: [Content; 2],
+        /// The first piece is flushed, even if nothing happens meanwhile.
+        flushes: bool,
+        /// Root recovers the lease while the second piece is being flushed.
+        is_fenced: bool,
     },
     Make {
         path: String,
@@ -403,6 +419,11 @@ impl Call {
             Call::Concat { sources, to, .. } => {
                 sources.iter_mut().map(|source| (source, File)).chain([(to, Target)]).collect()
             }
+            Call::ConcatInto { target, sources } => {
+                sources.iter_mut().chain([target]).map(|path| (path, File)).collect()
+            }
+            Call::Stream { path, opening: StreamOpening::Append, .. } => vec![(path, File)],
+            Call::Stream { path, .. } => vec![(path, Target)],
             Call::Link { file, to } => vec![(file, OpenFile), (to, Target)],
             Call::DeleteFiles { files } => files.iter_mut().map(|(path, _)| (path, File)).collect(),
             Call::Move { from, to, .. } | Call::Rename { from, to, .. } => {

@@ -4,6 +4,7 @@
 mod arguments;
 mod weights;
 
+use cairn_core::message::StreamOpening;
 use cairn_core::rng::Rng;
 
 pub use self::weights::{Kind, Topic};
@@ -126,6 +127,7 @@ impl Generator<'_> {
         let first = match &mut attempt.call {
             Call::Open { file, .. } => self.call_on(file.clone()),
             Call::Store { path, metadata: None, .. } if self.chance(1, 5) => self.call_on(path.clone()),
+            Call::Stream { path, .. } if self.chance(1, 2) => self.call_on(path.clone()),
             Call::Mirror { settings, source, target } if self.chance(1, 3) => {
                 settings.pause_after = Some(self.rng.between(8, 80) as u16);
                 settings.is_killed = self.chance(1, 2);
@@ -200,6 +202,21 @@ impl Generator<'_> {
                 replace: self.chance(2, 3),
                 overwrite: self.chance(1, 3),
             },
+            Kind::ConcatInto => self.concat_into(),
+            Kind::Stream => {
+                let opening =
+                    one_of(self.rng, &[StreamOpening::Create, StreamOpening::Replace, StreamOpening::Append]);
+                let path = if opening == StreamOpening::Append { self.file() } else { self.target() };
+                let longest = one_of(self.rng, &[400, 400, 12_000]);
+                let pieces = [self.content(longest), self.content(longest)];
+                Call::Stream {
+                    path,
+                    opening,
+                    pieces,
+                    flushes: self.chance(1, 3),
+                    is_fenced: self.chance(1, 4),
+                }
+            }
             Kind::Open => Call::Open { file: self.file(), then: Vec::new() },
             Kind::Clean => Call::Clean { keep: self.chance(1, 3) },
             Kind::Make => Call::Make { path: self.target(), what: self.empty_node() },

@@ -73,6 +73,15 @@ impl Generator<'_> {
         }
     }
 
+    /// The files are usually different ones of one directory.
+    pub(super) fn concat_into(&mut self) -> Call {
+        let directory = self.directory();
+        let first = self.rng.below(2) as usize;
+        let mut sources = vec![format!("{directory}/{}", FILES[1 - first])];
+        sources.extend(self.chance(1, 3).then(|| self.file()));
+        Call::ConcatInto { target: format!("{directory}/{}", FILES[first]), sources }
+    }
+
     pub(super) fn snapshot(&mut self) -> String {
         format!("s{}", self.rng.below(3))
     }

@@ -31,6 +31,8 @@ pub enum Kind {
     Append,
     Store,
     Concat,
+    ConcatInto,
+    Stream,
     Open,
     Clean,
     Make,
@@ -79,7 +81,8 @@ const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
     use Kind::*;
     use crate::file_system::Query as Q;
     [
-        (Topic::Data, &[(Edit, 16), (Append, 4), (Store, 8), (Concat, 5), (Open, 3), (Clean, 1)]),
+        (Topic::Data, &[(Edit, 16), (Append, 4), (Store, 8), (Concat, 5), (Open, 3), (Clean, 1), (Stream, 6),
+                        (ConcatInto, 3)]),
         (Topic::Names, &[(Make, 9), (MakeAll, 2), (Link, 6), (Unlink, 4), (Rename, 9), (Exchange, 3), (Publish, 4)]),
         (Topic::Trash, &[(Delete, 4), (DeleteFiles, 2), (Restore, 5), (Purge, 1), (Query(Q::Trash), 1)]),
         (Topic::Rights, &[(Mode, 6), (Chown, 4), (AccessAcl, 3), (DefaultAcl, 2)]),

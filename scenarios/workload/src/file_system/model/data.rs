@@ -1,7 +1,7 @@
 //! The rules for storing and changing the data of files.
 
 use bytes::Bytes;
-use cairn_core::message::{Identity, Xattr};
+use cairn_core::message::{Identity, StreamOpening, Xattr};
 
 use super::names::Removal;
 use super::rights::{READ, SET_ID, WRITE, is_root};
@@ -153,6 +153,55 @@ impl State {
             holes += file.holes;
         }
         Ok(File { data: data.into(), holes, may_have_tail: false })
+    }
+
+    pub(super) fn concat_into(&mut self, attempt: &Attempt, target: &str, sources: &[String]) -> Allowed {
+        let user = &attempt.identity();
+        let id = self.writable_file(user, target)?;
+        let added = self.concatenate(user, sources)?;
+        let mut files = vec![id];
+        for source in sources {
+            require(parent(source) == parent(target), Refusal::Invalid("it is in another directory"))?;
+            let file = self.id(source).filter(|file| !files.contains(file));
+            files.push(file.ok_or(Refusal::Invalid("a file is given twice"))?);
+            self.unlink(user, source, Removal::Trash)?;
+        }
+        require(!files.iter().any(|file| self.leases.has_writer(*file)), Refusal::PreconditionFails)?;
+        if added.data.is_empty() {
+            Ok(())
+        } else {
+            self.change_data(attempt, id, &DataChange::Append(added.data))
+        }
+    }
+
+    fn writable_file(&self, user: &Identity, path: &str) -> Allowed<NodeId> {
+        let id = self.changeable(user, path, false)?;
+        require(self.nodes[&id].file().is_some(), Refusal::WrongType)?;
+        require(self.nodes[&id].rights.grants(user, WRITE), Refusal::Denied).map(|()| id)
+    }
+
+    pub(super) fn open_stream(&mut self, attempt: &Attempt, path: &str, opening: StreamOpening) -> Allowed {
+        match opening {
+            StreamOpening::Create => self.store(attempt, path, File::default(), Existing::Refuse),
+            StreamOpening::Replace => self.store(attempt, path, File::default(), Existing::Replace),
+            StreamOpening::Append => self.writable_file(&attempt.identity(), path),
+        }
+        .map(drop)
+    }
+
+    /// Records that a stream has opened a tail or stored `data`, or both.
+    pub(in crate::file_system) fn extend_stream(&mut self, user: &Identity, id: NodeId, data: &[u8]) {
+        if let Kind::File(file) = &mut self.node_mut(id).kind {
+            file.data = [&file.data[..], data].concat().into();
+            file.may_have_tail = true;
+        }
+        self.on_written(user, id);
+        self.node_mut(id).modified = Time::Unknown;
+    }
+
+    /// Records that a stream is closed, which has sealed its file.
+    pub(in crate::file_system) fn close_stream(&mut self, id: NodeId) {
+        self.node_mut(id).seal();
     }
 
     /// Returns the file that an edit may change. In the library, the owner may do so regardless of the mode,

@@ -81,6 +81,10 @@ impl Leases {
         self.holds.iter().any(suffices)
     }
 
+    pub(super) fn has_writer(&self, file: NodeId) -> bool {
+        self.holds.iter().any(|((held, _), bits)| *held == file && bits & WRITE != 0)
+    }
+
     fn bytes(user: &str, file: NodeId, lock: &Lock) -> Vec<LockedByte> {
         let LockPlace { whole, from, to } = lock.place;
         let bytes: Vec<Option<u64>> = if whole { vec![None] } else { (from..=to).map(Some).collect() };

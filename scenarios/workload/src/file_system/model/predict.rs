@@ -163,6 +163,9 @@ impl State {
                 let file = self.concatenate(user, sources)?;
                 self.store(attempt, to, file, Existing::of(*replace, *overwrite)).map(drop)
             }
+            Call::ConcatInto { target, sources } => self.concat_into(attempt, target, sources),
+            // The session adds the data.
+            Call::Stream { path, opening, .. } => self.open_stream(attempt, path, *opening),
             Call::Make { path, what } => self.make(attempt, path, what),
             Call::MakeAll { path } => self.make_all(attempt, path),
             Call::Link { file, to } => self.link(attempt, file, to),
@@ -296,7 +299,9 @@ impl State {
             | Call::DropSnapshot { directory, .. }
             | Call::RenameSnapshot { directory, .. } => attempt.user == "root" || !is_in_cycle(directory),
             // The library would follow the link.
-            Call::Append { file, .. } => !self.has_symlink(file),
+            Call::Append { file, .. } | Call::Stream { path: file, .. } => !self.has_symlink(file),
+            // A name in the trash counts as a hard link.
+            Call::ConcatInto { target, .. } => self.node(target).is_none_or(|node| !node.was_linked),
             Call::Hold { file, .. } | Call::Lock { file, .. } => {
                 !is_in_snapshot(file)
                     && self.standby_above(file).is_none()

@@ -37,7 +37,7 @@ fn other_content(status: &FileStatus) -> FileId {
     if status.id == status.node { FileId(status.id.0 + 1) } else { status.node }
 }
 
-fn creation_mode(attempt: &Attempt) -> u16 {
+pub(super) fn creation_mode(attempt: &Attempt) -> u16 {
     match &attempt.call {
         Call::Store { replace: true, overwrite: true, .. }
         | Call::Concat { replace: true, overwrite: true, .. } => CreationMode::overwrite(attempt.file_mode()),
@@ -68,6 +68,11 @@ impl Workspace {
             Call::Append { file, content, mistaken } => self.append(user, file, *content, *mistaken).await,
             Call::Store { .. } => self.store(attempt).await,
             Call::Concat { sources, .. } => self.concat(attempt, sources).await,
+            Call::ConcatInto { .. } => self.send_request(attempt).await.map_err(|failure| match failure {
+                // A mount releases its holds in the background.
+                Failure::Refused(error @ MasterError::Taken { .. }) => Failure::NoEffect(error.into()),
+                failure => failure,
+            }),
             Call::DeleteFiles { files } => {
                 self.delete_files(user, files, prediction.succeeded.as_ref()).await
             }
@@ -118,6 +123,9 @@ impl Workspace {
                 replace,
                 mode,
             },
+            Call::ConcatInto { target, sources } => {
+                R::ConcatInto { files: [target].iter().chain(&sources).map(|path| absolute(path)).collect() }
+            }
             Call::Link { file, to } => R::Link { file: self.status_of(&file).await?.node, to: absolute(&to) },
             Call::Unlink { path, kept, mistaken } => {
                 let directory = self.state.is_directory(&path) != mistaken;

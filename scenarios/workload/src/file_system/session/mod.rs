@@ -16,6 +16,7 @@ mod observe;
 mod overlap;
 mod queries;
 mod reports;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -369,6 +370,7 @@ impl Workspace {
                 return Box::pin(self.mirror(attempt, (source, target), settings)).await;
             }
             Call::Open { file, .. } => return Box::pin(self.read_across(attempt, file)).await,
+            Call::Stream { .. } => return Box::pin(self.stream(attempt)).await,
             Call::Store { metadata: None, .. } if !attempt.meanwhile.is_empty() && !attempt.is_native() => {
                 return Box::pin(self.upload_across(attempt)).await;
             }
