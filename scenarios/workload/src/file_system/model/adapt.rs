@@ -1,5 +1,7 @@
 //! Adapts a generated attempt to the state, so that most calls act on nodes that exist.
 
+use cairn_core::message::StreamOpening;
+
 use super::leases::Leases;
 use super::{Node, SNAPSHOTS, State, is_handle, is_in_snapshot, parent};
 use crate::file_system::call::{HELD_PREFIX, MISSING_PREFIX, PAST_PREFIX, Role};
@@ -134,6 +136,11 @@ impl State {
                 if let Some(chosen) = choose(path, salt, existing) {
                     (*path, *name) = chosen;
                 }
+            }
+            // Often a log, whose tail the stream must have sealed.
+            Call::Stream { path, opening: StreamOpening::Append, .. } if salt % 4 != 1 => {
+                let logs = self.names.iter().filter(|(_, id)| self.nodes[id].may_have_tail());
+                choose(path, salt, logs).into_iter().for_each(|(log, _)| path.clone_from(log));
             }
             // Often the directory of a held file.
             Call::Delete { path, recursive: true }
