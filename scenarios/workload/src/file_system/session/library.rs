@@ -343,7 +343,24 @@ impl Workspace {
             }
             class => MasterRequest::SetClass { path, class, replicas },
         };
-        master(&self.library(attempt), request).await.map(|_| None).map_err(Failure::of_change)
+        match master(&self.library(attempt), request).await {
+            Err(error @ ClientError::Master(MasterError::InvalidArgument(_)))
+                if self.may_lack_servers(replicas).await =>
+            {
+                Err(Failure::NoEffect(error))
+            }
+            result => result.map(|_| None).map_err(Failure::of_change),
+        }
+    }
+
+    /// The operator may have drained or removed a chunkserver that a class needs.
+    async fn may_lack_servers(&self, replicas: u8) -> bool {
+        match master(&self.root(), MasterRequest::ClusterStatus).await {
+            Ok(MasterReply::Cluster(status)) => {
+                status.servers.iter().filter(|server| !server.draining).count() < replicas.into()
+            }
+            _ => true,
+        }
     }
 
     /// Begins the upload of a [`Call::Store`], and writes its data. Nothing is visible yet.
