@@ -221,8 +221,9 @@ impl FileReader {
         Ok(filled)
     }
 
-    /// Passes the bytes from `at` to `end` to `on_part`, in order.
-    async fn read_parts(&self, mut at: u64, end: u64, mut on_part: impl FnMut(Bytes)) -> Result<()> {
+    /// Passes the bytes from `at` to `end`, which must be within the file, to `on_part`, in order.
+    #[doc(hidden)]
+    pub async fn read_parts(&self, mut at: u64, end: u64, mut on_part: impl FnMut(Bytes)) -> Result<()> {
         self.check_start(at)?;
         let mut reads = VecDeque::new();
         loop {
