@@ -49,6 +49,9 @@ pub struct RequestHeader {
     /// For the retry of a change: the time since its first attempt. The master rejects a retry that is older than its memory of requests.
     #[prost(uint64, tag = "225")]
     pub age_ms: u64,
+    /// For a request that opens a chunk: the names and IP addresses of the host on which the writer wants one replica.
+    #[prost(string, repeated, tag = "292")]
+    pub writer_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A time with nanosecond precision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -221,7 +224,7 @@ pub struct Piece {
 pub struct Edit {
     #[prost(
         oneof = "edit::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203, 204"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 200, 201, 202, 203, 204, 205"
     )]
     pub body: ::core::option::Option<edit::Body>,
 }
@@ -348,6 +351,14 @@ pub mod edit {
         #[prost(message, optional, tag = "5")]
         pub piece: ::core::option::Option<super::Piece>,
     }
+    /// Releases the lease of a stream, so that the following edits can store its data. Requires feature level 9.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CloseStream {
+        #[prost(uint64, tag = "1")]
+        pub file: u64,
+        #[prost(uint64, tag = "2")]
+        pub term: u64,
+    }
     /// Rejects the following edits of the file unless they fit its quotas together. Requires feature level 8.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Admit {
@@ -391,6 +402,8 @@ pub mod edit {
         SetAttributes(SetAttributes),
         #[prost(message, tag = "204")]
         Admit(Admit),
+        #[prost(message, tag = "205")]
+        CloseStream(CloseStream),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2053,6 +2066,70 @@ pub struct LostFiles {
     pub next: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLocatedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListLocatedReply {
+    #[prost(oneof = "list_located_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<list_located_reply::Outcome>,
+}
+/// Nested message and enum types in `ListLocatedReply`.
+pub mod list_located_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        LocatedEntries(super::LocatedPage),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocatedPage {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<LocatedEntry>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// Each chunkserver that the blocks name, once.
+    #[prost(message, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<BlockServer>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocatedEntry {
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<FileStatus>,
+    /// Consecutive blocks from offset 0. Empty if the file has too many extents for a listing.
+    #[prost(message, repeated, tag = "2")]
+    pub blocks: ::prost::alloc::vec::Vec<Block>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Block {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub is_corrupt: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlockServer {
+    #[prost(fixed64, tag = "1")]
+    pub server: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub rack: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSettingsRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -2274,6 +2351,62 @@ pub struct ReleaseTailRequest {
     pub file: u64,
     #[prost(uint64, tag = "3")]
     pub term: u64,
+}
+/// Requires feature level 9, as do the next two.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenStreamRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(enumeration = "StreamOpening", tag = "3")]
+    pub opening: i32,
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+    #[prost(message, optional, tag = "5")]
+    pub options: ::core::option::Option<StorageOptions>,
+    /// The pack with which the lease ends.
+    #[prost(uint64, tag = "6")]
+    pub holder: u64,
+    /// A random number whose highest bit is set.
+    #[prost(uint64, tag = "7")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseStreamRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(uint64, tag = "2")]
+    pub file: u64,
+    /// 0 fences the current writer.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CloseStreamReply {
+    #[prost(oneof = "close_stream_reply::Outcome", tags = "1, 2, 15")]
+    pub outcome: ::core::option::Option<close_stream_reply::Outcome>,
+}
+/// Nested message and enum types in `CloseStreamReply`.
+pub mod close_stream_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Status(super::FileStatus),
+        /// The file was deleted.
+        #[prost(message, tag = "2")]
+        Done(super::Empty),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConcatIntoRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    /// The target, followed by the sources.
+    #[prost(string, repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBadReplicaRequest {
@@ -3736,6 +3869,9 @@ pub struct WriteAccess {
     /// A client holds the file open for writing, or is its exclusive appender. Listings set only this field.
     #[prost(bool, tag = "5")]
     pub has_writer: bool,
+    /// The file has an exclusive appender or a stream, or the tail of a fenced stream is not sealed yet.
+    #[prost(bool, tag = "6")]
+    pub has_exclusive_writer: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -5139,7 +5275,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 310, 311, 312, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291, 292"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5203,6 +5339,12 @@ pub mod master_request {
         TakeTail(super::TakeTailRequest),
         #[prost(message, tag = "28")]
         ReleaseTail(super::ReleaseTailRequest),
+        #[prost(message, tag = "310")]
+        OpenStream(super::OpenStreamRequest),
+        #[prost(message, tag = "311")]
+        CloseStream(super::CloseStreamRequest),
+        #[prost(message, tag = "312")]
+        ConcatInto(super::ConcatIntoRequest),
         #[prost(message, tag = "29")]
         CreateFile(super::CreateFileRequest),
         #[prost(message, tag = "30")]
@@ -5359,6 +5501,8 @@ pub mod master_request {
         ListLostFiles(super::ListLostFilesRequest),
         #[prost(message, tag = "291")]
         ListSettings(super::ListSettingsRequest),
+        #[prost(message, tag = "292")]
+        ListLocated(super::ListLocatedRequest),
     }
 }
 /// Any successful reply.
@@ -5366,7 +5510,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 292, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -5456,6 +5600,8 @@ pub mod master_reply {
         LostFiles(super::LostFiles),
         #[prost(message, tag = "291")]
         SettingPaths(super::SettingPaths),
+        #[prost(message, tag = "292")]
+        LocatedEntries(super::LocatedPage),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]
@@ -5683,6 +5829,35 @@ impl FeedEventKind {
             "FEED_EVENT_KIND_RENAME" => Some(Self::Rename),
             "FEED_EVENT_KIND_DELETE" => Some(Self::Delete),
             "FEED_EVENT_KIND_RESCAN" => Some(Self::Rescan),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StreamOpening {
+    Create = 0,
+    Replace = 1,
+    Append = 2,
+}
+impl StreamOpening {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Create => "STREAM_OPENING_CREATE",
+            Self::Replace => "STREAM_OPENING_REPLACE",
+            Self::Append => "STREAM_OPENING_APPEND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STREAM_OPENING_CREATE" => Some(Self::Create),
+            "STREAM_OPENING_REPLACE" => Some(Self::Replace),
+            "STREAM_OPENING_APPEND" => Some(Self::Append),
             _ => None,
         }
     }

@@ -274,7 +274,8 @@ impl OpenTails {
         }
     }
 
-    fn fill_status(&self, cx: &Context, status: &mut FileStatus) {
+    /// Adds the known length of its tail to a file's status.
+    pub(super) fn fill_status(&self, cx: &Context, status: &mut FileStatus) {
         if !status.growing {
             return;
         }
@@ -350,6 +351,7 @@ impl OpenTails {
         self.scan_cursor = tails.last().filter(|_| tails.len() == budget).map(|(file, _)| *file);
         for (file, chunk) in tails {
             let must_seal = cx.catalog.is_discarded(file)
+                || cx.catalog.has_abandoned_tail(file)
                 || has_lost_replica(cx, cluster, chunk)
                 || cluster.could_widen(cx, chunk)
                 || cluster.must_leave_memory(cx, file, chunk)
@@ -407,6 +409,9 @@ pub(super) fn tails_in(cx: &Context, body: &ReadRequest, reply: &MasterReply) ->
         MasterReply::Located(plan) if is_sealed_at(cx, body, plan.file) => BTreeSet::new(),
         MasterReply::Status(status) => tail(status.id).into_iter().collect(),
         MasterReply::Entries { entries, .. } => entries.iter().filter_map(|entry| tail(entry.id)).collect(),
+        MasterReply::LocatedEntries(page) => {
+            page.entries.iter().filter_map(|entry| tail(entry.status.id)).collect()
+        }
         MasterReply::Located(plan) => tail(plan.file).into_iter().collect(),
         MasterReply::Usage(_) => match body {
             ReadRequest::Usage { path } => cx.catalog.tails_at(path).into_iter().collect(),

@@ -42,9 +42,11 @@ mod features;
 mod feeds;
 mod follower;
 mod holds;
+mod host;
 mod identity;
 mod inodes;
 mod links;
+mod locations;
 mod members;
 pub mod membership;
 mod mirror;
@@ -58,6 +60,7 @@ mod reader;
 pub mod shell_pattern;
 mod snapshots;
 mod standbys;
+mod stream;
 mod task;
 mod tree_copy;
 mod walk;
@@ -70,6 +73,7 @@ pub use cairn_node as node;
 
 pub use appender::{Appending, FileAppender, OpenAppend};
 pub use cairn_core_client::compaction::Cleaned;
+pub use cairn_core_client::locations::{BlockLocation, LocatedStatus, ReplicaLocation};
 pub use cairn_core_client::mirror::{
     CycleReport, MirrorError, MirrorOptions, Mismatch, MismatchKind, Side, VerifyReport,
 };
@@ -84,8 +88,8 @@ pub use cairn_core_types::message::{
     CreationMode, Difference, DifferenceKind, FaultTolerance, FileKind, FileStatus, FileSystemStatus,
     Finding, GroupMember, GroupPlan, GroupProblem, Identity, Keeping, LogRecovery, MasterReply,
     MasterRequest, MemberStatus, NodeAcls, Period, PeriodKind, QuotaLimits, QuotaStatus, Replaces, Schedule,
-    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StripeRisk, StuckTail, TailReplica, TrashEntry,
-    Usage, UserKind, Xattr,
+    ScheduleStatus, SnapshotStatus, StorageClass, Stray, StreamOpening, StripeRisk, StuckTail, TailReplica,
+    TrashEntry, Usage, UserKind, Xattr,
 };
 pub use cairn_core_types::message::{
     DEFAULT_FEED_BYTES, FeedCursor, FeedEvent, FeedEventKind, FeedSettings, FeedStart, FeedStatus,
@@ -100,10 +104,12 @@ pub use errno::errno;
 pub use feeds::Watch;
 pub use follower::FileFollower;
 pub use identity::current as current_identity;
+pub use locations::LocatedListing;
 pub use mirror::Mirror;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
 pub use snapshots::{BorrowedSnapshot, Differences};
+pub use stream::{OpenStream, StreamWriter};
 pub use tree_copy::{CopiedEntry, CopyError, TreeCopy};
 pub use writer::{CreateFile, FileWriter};
 

@@ -13,7 +13,7 @@ use cairn_core_types::time::UnixMs;
 use super::{Boxed, Cluster, Result};
 
 /// The number of entries per page.
-const PAGE: u32 = 1000;
+pub(super) const PAGE: u32 = 1000;
 /// The number of chunks examined per page of a scan.
 const FSCK_PAGE: u32 = 10_000;
 /// The maximum total length of the paths deleted in one request. Masters accept requests of up to 1 MiB.
@@ -265,6 +265,19 @@ impl Cluster {
         let concat =
             |sources| self.file_status(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
         self.through_links(sources, concat).await
+    }
+
+    /// Appends `sources` to the file `target` and moves them to the trash, in one step. No data moves. All
+    /// must be different files of one directory, at most 1,000 in total, and the target must have no hard
+    /// links. Fails with [`MasterError::Taken`] if one of them has a writer.
+    pub async fn concat_into<S: Into<String>>(
+        &self,
+        target: impl Into<String>,
+        sources: impl IntoIterator<Item = S>,
+    ) -> Result<FileStatus> {
+        let files = std::iter::once(target.into()).chain(sources.into_iter().map(Into::into)).collect();
+        self.require_level(cairn_core_types::levels::STREAMS, "concatenating into a file").await?;
+        self.file_status(MasterRequest::ConcatInto { files }).await
     }
 
     /// Atomically renames a finished file and attaches object metadata, which Cairn does not interpret and
