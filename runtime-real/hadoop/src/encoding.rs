@@ -12,6 +12,7 @@ const HAS_ACL: u8 = 1;
 const HAS_WRITER: u8 = 2;
 const IS_WRITE_DENIED: u8 = 4;
 const HAS_CRC: u8 = 8;
+const IS_IN_SNAPSHOT: u8 = 16;
 
 #[derive(Default)]
 pub(crate) struct Encoder<'a> {
@@ -63,7 +64,8 @@ impl<'a> Encoder<'a> {
             flag(status.acl.is_some() || status.default_acl.is_some(), HAS_ACL)
                 | flag(status.has_exclusive_writer(), HAS_WRITER)
                 | flag(status.write_access.is_denied, IS_WRITE_DENIED)
-                | flag(status.known_crc().is_some(), HAS_CRC),
+                | flag(status.known_crc().is_some(), HAS_CRC)
+                | flag(status.node.of_present() != status.node, IS_IN_SNAPSHOT),
         );
         self.long(status.node.0);
         self.long(if status.directory { 0 } else { status.length });
@@ -87,7 +89,7 @@ impl<'a> Encoder<'a> {
             self.count(block.replicas.len());
             for replica in &block.replicas {
                 self.symbol(&replica.host);
-                self.symbol(replica.address.as_str());
+                self.symbol(&replica.address.0);
                 self.symbol(&replica.rack);
             }
         }

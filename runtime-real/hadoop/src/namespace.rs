@@ -147,6 +147,7 @@ natives! {
         let mut encoder = Encoder::default();
         encoder.long(status.cluster_bytes);
         encoder.long(status.cluster_free_bytes);
+        encoder.long(status.usable_servers);
         call.array(&encoder.output)
     }
 }

@@ -50,7 +50,7 @@ fn purge_removes_the_links_of_enabled_units() {
 
 /// Builds the packages from stub programs that implement only what `packaging/build` calls.
 #[test]
-fn packages_contain_the_pages_that_the_readme_links_to() {
+fn packages_contain_the_hadoop_jar_and_the_pages_that_the_readme_links_to() {
     let home = tempdir().unwrap();
     let programs = home.create_local_dir("programs");
     let stub_script = "#!/bin/sh\ncase $1 in man) echo page > $2/cairn.1;; completions) echo $2;; --version) echo cairn 0.0.1;; esac\n";
@@ -58,6 +58,7 @@ fn packages_contain_the_pages_that_the_readme_links_to() {
         fs::write(programs.join(name), stub_script).unwrap();
         chmod(&programs.join(name), 0o755);
     }
+    fs::write(programs.join("cairn-hadoop.jar"), "jar").unwrap();
     let out = home.path().join("out");
     let built = Command::new(source("packaging/build")).args([&programs, &out]).run_to_end();
     let mut listings = Vec::new();
@@ -73,5 +74,6 @@ fn packages_contain_the_pages_that_the_readme_links_to() {
         for page in ["README.md", "docs/README.md", "monitoring/alerts.yaml", "configs/master.yaml"] {
             assert!(listing.contains(&format!("/{page}\n")), "{page} is missing in {listing}");
         }
+        assert!(listing.contains("/cairn-hadoop.jar\n"), "the Hadoop connector is missing in {listing}");
     }
 }

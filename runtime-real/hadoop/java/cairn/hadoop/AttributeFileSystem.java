@@ -73,7 +73,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
   @Override
   public boolean setReplication(Path path, short replication) throws IOException {
     return write(path, Failure::onExisting, (url, name) -> {
-      int replicas = Settings.limitReplication(replication);
+      int replicas = new Replication(session, settings.defaultReplication).limit(replication);
       Status file = session.findTarget(name, Purpose.CHANGE);
       if (file == null || !file.requireWritable().isRegular()) {
         return false;
@@ -187,7 +187,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
 
   @Override
   public FsStatus getStatus(Path path) throws IOException {
-    return read(path == null ? getWorkingDirectory() : path, (url, name) -> quotas().space());
+    return read(path == null ? getWorkingDirectory() : path, (url, name) -> new Space(session).toHadoop());
   }
 
   private Quotas quotas() {

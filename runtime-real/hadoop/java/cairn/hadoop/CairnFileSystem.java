@@ -175,8 +175,8 @@ public class CairnFileSystem extends AttributeFileSystem {
       if (Urls.isRoot(url)) {
         throw new Failure(Kind.IS_A_DIRECTORY, "is the root directory");
       }
-      NewFile file =
-          new NewFile(Mode.of(masked), settings.replicationFor(replication), settings.chunkBytesFor(blockSize));
+      int replicas = new Replication(session, settings.defaultReplication).ofNewFile(replication);
+      NewFile file = new NewFile(Mode.of(masked), replicas, settings.chunkBytesFor(blockSize));
       return streamOf(creation().open(name, flags, file, parents), url, progress);
     });
   }

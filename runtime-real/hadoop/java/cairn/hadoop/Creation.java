@@ -83,7 +83,7 @@ final class Creation {
   /** Returns a writer. A new file in an existing directory takes one request. */
   Handle open(String path, Set<CreateFlag> flags, NewFile file, Parents parents) throws Failure {
     if (!flags.contains(CreateFlag.CREATE)) {
-      return openExisting(session.target(path, Purpose.CHANGE), flags, file);
+      return openExisting(session.existingTarget(path), flags, file);
     }
     try {
       return createWithParents(path, file, parents);
@@ -102,7 +102,7 @@ final class Creation {
   }
 
   Handle append(String path) throws Failure {
-    return appendTo(session.target(path, Purpose.CHANGE));
+    return appendTo(session.existingTarget(path));
   }
 
   private Handle openExisting(Status existing, Set<CreateFlag> flags, NewFile file) throws Failure {

@@ -63,9 +63,11 @@ final class Failure extends Exception {
     String message = describe(path);
     switch (kind) {
       case NOT_FOUND:
-      case IS_A_DIRECTORY:
       case NAME_TOO_LONG:
-        return new FileNotFoundException(message);
+        // Hadoop's contract requires the wording of these two messages.
+        return new FileNotFoundException("File does not exist: " + message);
+      case IS_A_DIRECTORY:
+        return new FileNotFoundException("Path is not a file: " + message);
       case ALREADY_EXISTS:
         return new FileAlreadyExistsException(message);
       case NOT_A_DIRECTORY:

@@ -24,6 +24,10 @@ final class HdfsExceptions {
     return new RemoteException(HadoopIllegalArgumentException.class.getName(), message);
   }
 
+  static IOException missingXattr(String name) {
+    return new RemoteException(PACKAGE + "XAttrNotFoundException", "there is no attribute " + name);
+  }
+
   static RemoteException snapshot(String message) {
     return new RemoteException(PACKAGE + "SnapshotException", message);
   }

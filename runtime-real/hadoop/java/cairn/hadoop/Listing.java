@@ -25,6 +25,7 @@ final class Listing<T extends FileStatus> implements RemoteIterator<T> {
   private final Class<T> type;
   private final PathFilter filter;
   private final Queue<T> ready = new ArrayDeque<>();
+  private boolean isOfFile;
   /** Null after the last page. */
   private Handle pages;
   /** The page that is being added, which a failure to follow a link must not lose. */
@@ -50,22 +51,30 @@ final class Listing<T extends FileStatus> implements RemoteIterator<T> {
   }
 
   private void start(String path) throws Failure {
-    byte[] page = session.call(path, Purpose.READ, (handle, name) -> {
-      pages = new Handle(Native.list(handle, name, withLocations()));
-      return pages.call(Native::nextPage);
-    });
+    byte[] page = session.call(path, Purpose.READ, this::fetchFirstPage);
     Decoder input = new Decoder(page);
     Status only = input.readInt() == 1 ? new Status(input) : null;
-    if (only != null && only.isLink() && isListedPath(only)) {
-      pages.release();
-      start(session.target(path, Purpose.READ).path);
-    } else {
-      add(page);
+    // The master lists a file or a link like a directory that has one entry of the same name.
+    if (only != null && !only.isDirectory() && only.path.equals(Urls.nameOf(path))) {
+      Status listed = session.entry(path, Purpose.READ);
+      if (listed.isLink()) {
+        pages.release();
+        start(session.target(path, Purpose.READ).path);
+        return;
+      }
+      isOfFile = !listed.isDirectory();
     }
+    add(page);
   }
 
-  private static boolean isListedPath(Status entry) {
-    return entry.path.startsWith("/");
+  private byte[] fetchFirstPage(long sessionHandle, byte[] path) throws Failure {
+    pages = new Handle(Native.list(sessionHandle, path, withLocations()));
+    try {
+      return pages.call(Native::nextPage);
+    } catch (Failure failure) {
+      pages.release();
+      throw failure;
+    }
   }
 
   private void add(byte[] page) throws Failure {
@@ -73,7 +82,7 @@ final class Listing<T extends FileStatus> implements RemoteIterator<T> {
     for (int left = input.readInt(); left > 0; left--) {
       Status entry = new Status(input);
       BlockLocation[] blocks = withLocations() ? Blocks.decode(input) : null;
-      Path path = isListedPath(entry) ? directory : Urls.child(directory, entry.path);
+      Path path = isOfFile ? directory : Urls.child(directory, entry.path);
       if (filter.accept(path)) {
         ready.add(entry.isLink() ? follow(entry, path) : convert(entry, path, blocks));
       }

@@ -5,7 +5,6 @@ import cairn.hadoop.Session.Purpose;
 import java.io.IOException;
 import org.apache.hadoop.fs.ContentSummary;
 import org.apache.hadoop.fs.FileStatus;
-import org.apache.hadoop.fs.FsStatus;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.PathIsNotDirectoryException;
 import org.apache.hadoop.fs.RemoteIterator;
@@ -115,13 +114,5 @@ final class Quotas {
     long inodes = names == UNCHANGED ? old.inodes : names == NONE ? NONE : names - 1;
     long bytes = space == UNCHANGED ? old.bytes : space == NONE ? NONE : space / replication;
     session.change(directory.path, (handle, name) -> Native.setQuota(handle, name, inodes, bytes, old.snapshots));
-  }
-
-  /** Returns the raw capacity of the cluster. */
-  FsStatus space() throws Failure {
-    Decoder input = new Decoder(session.handle.call(Native::space));
-    long capacity = input.readLong();
-    long free = input.readLong();
-    return new FsStatus(capacity, capacity - free, free);
   }
 }

@@ -51,7 +51,7 @@ final class Renames {
   /** The rename of FileContext, whose destination is always the new name. */
   void renameExactly(String from, String to, boolean overwrite) throws Failure {
     if (from.equals(to)) {
-      session.entry(from, Purpose.CHANGE);
+      session.existingTarget(from);
       throw new Failure(Kind.ALREADY_EXISTS, "the source and the destination are the same");
     }
     try {
@@ -59,10 +59,11 @@ final class Renames {
     } catch (Failure failure) {
       failure.rethrowUnless(
           Kind.NOT_FOUND, Kind.INVALID_ARGUMENT, Kind.ALREADY_EXISTS, Kind.IS_A_DIRECTORY, Kind.NOT_A_DIRECTORY,
-          Kind.NOT_EMPTY);
+          Kind.NOT_EMPTY, Kind.NAME_TOO_LONG);
       // HDFS reports a file among the destination's directories before anything else.
       Status existing = session.findTarget(to, Purpose.CHANGE);
-      if (existing != null && existing.isDirectory() != session.entry(from, Purpose.CHANGE).isDirectory()) {
+      Status source = session.existingTarget(from);
+      if (existing != null && existing.isDirectory() != source.isDirectory()) {
         throw new Failure(Kind.INVALID_ARGUMENT, "a file and a directory cannot replace each other");
       }
       throw failure.kind == Kind.NOT_EMPTY ? new Failure(Kind.INVALID_ARGUMENT, failure.getMessage()) : failure;

@@ -94,6 +94,15 @@ final class Session {
     return entry.isLink() ? entry(realPath(entry.path, purpose), purpose) : entry;
   }
 
+  /** Like {@link #target} before a change, but reports a name that is too long as missing. */
+  Status existingTarget(String path) throws Failure {
+    Status status = findTarget(path, Purpose.CHANGE);
+    if (status == null) {
+      throw new Failure(Kind.NOT_FOUND, "no such file or directory");
+    }
+    return status;
+  }
+
   /** Like {@link #target}, but returns null if it does not exist. */
   Status findTarget(String path, Purpose purpose) throws Failure {
     try {

@@ -19,7 +19,6 @@ final class Settings {
   private static final String BLOCK_SIZE = "fs.cairn.block.size";
   private static final String REPLICATION = "dfs.replication";
 
-  private static final int MAX_REPLICATION = 8;
   private static final long MIB = 1 << 20;
   private static final long MAX_BLOCK_SIZE = 1 << 30;
   private static final long DEFAULT_BLOCK_SIZE = 64 * MIB;
@@ -56,18 +55,6 @@ final class Settings {
     isBlockSizeSet = text(conf, BLOCK_SIZE) != null;
     defaultBlockSize = roundBlockSize(
         positive(conf, BLOCK_SIZE, DEFAULT_BLOCK_SIZE, "a size such as 128m", () -> conf.getLongBytes(BLOCK_SIZE, 0)));
-  }
-
-  /** Returns the replication of a new file. Hadoop's default becomes 0, so that the storage class applies. */
-  int replicationFor(short requested) throws Failure {
-    return requested == defaultReplication ? 0 : limitReplication(requested);
-  }
-
-  static int limitReplication(short requested) throws Failure {
-    if (requested < 1) {
-      throw new Failure(Failure.Kind.INVALID_ARGUMENT, "the replication must be at least 1, not " + requested);
-    }
-    return Math.min(requested, MAX_REPLICATION);
   }
 
   /** Returns the chunk size of a new file, or 0 for the cluster's. */

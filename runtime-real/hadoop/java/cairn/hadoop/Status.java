@@ -12,6 +12,7 @@ final class Status {
   private static final int HAS_WRITER = 2;
   private static final int IS_WRITE_DENIED = 4;
   private static final int HAS_CRC = 8;
+  private static final int IS_IN_SNAPSHOT = 16;
   /** Hadoop has no set-user-ID and set-group-ID bits. */
   static final int HADOOP_MODE_BITS = 01777;
 
@@ -75,6 +76,9 @@ final class Status {
 
   /** The master lets an owner write to a read-only file, so that one that is open stays usable. */
   Status requireWritable() throws Failure {
+    if ((flags & IS_IN_SNAPSHOT) != 0) {
+      throw new Failure(Failure.Kind.READ_ONLY_SNAPSHOT, "snapshots are read-only");
+    }
     if ((flags & IS_WRITE_DENIED) != 0) {
       throw new Failure(Failure.Kind.DENIED, "permission denied (needs write permission)");
     }

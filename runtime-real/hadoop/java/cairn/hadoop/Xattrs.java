@@ -2,6 +2,7 @@ package cairn.hadoop;
 
 import cairn.hadoop.Failure.Kind;
 import cairn.hadoop.Session.Purpose;
+import java.io.IOException;
 import java.util.EnumSet;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -20,10 +21,7 @@ final class Xattrs {
   }
 
   Map<String, byte[]> getAll(String path) throws Failure {
-    return of(session.target(path, Purpose.READ));
-  }
-
-  private Map<String, byte[]> of(Status file) throws Failure {
+    Status file = session.target(path, Purpose.READ);
     Decoder input = new Decoder(session.handle.call(handle -> Native.xattrs(handle, file.node)));
     Map<String, byte[]> attributes = new LinkedHashMap<>();
     while (input.hasMore()) {
@@ -33,7 +31,7 @@ final class Xattrs {
     return attributes;
   }
 
-  Map<String, byte[]> get(String path, List<String> names) throws Failure {
+  Map<String, byte[]> get(String path, List<String> names) throws IOException, Failure {
     if (names == null || names.isEmpty()) {
       throw new HadoopIllegalArgumentException("the list of attribute names is empty");
     }
@@ -44,7 +42,7 @@ final class Xattrs {
     Map<String, byte[]> all = getAll(path);
     for (Map.Entry<String, byte[]> attribute : selected.entrySet()) {
       if (!all.containsKey(attribute.getKey())) {
-        throw missing(attribute.getKey());
+        throw HdfsExceptions.missingXattr(attribute.getKey());
       }
       attribute.setValue(all.get(attribute.getKey()));
     }
@@ -75,12 +73,9 @@ final class Xattrs {
         throw new Failure(Kind.INVALID_ARGUMENT, "the attribute " + name + " exists; set it with the flag REPLACE");
       }
       // The master reports a missing attribute like a missing file.
-      throw of(file).containsKey(name) || mayCreate ? failure : missing(name);
+      session.existingTarget(path);
+      throw new Failure(Kind.INVALID_ARGUMENT, "there is no attribute " + name);
     }
-  }
-
-  private static Failure missing(String name) {
-    return new Failure(Kind.INVALID_ARGUMENT, "there is no attribute " + name);
   }
 
   /** HDFS ignores the case of the namespace. */
