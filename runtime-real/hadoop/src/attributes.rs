@@ -3,6 +3,8 @@
 //! ACLs cross the boundary as a list of entries, each with a scope (`a`ccess or `d`efault), a type (`u`ser,
 //! `g`roup, `m`ask or `o`ther), its permission bits, and a name that may be empty.
 
+use std::time::Duration;
+
 use cairn_client::{Acl, Cluster, ExtendedAcl, FileId, MasterRequest, NodeAcls, UnixMs};
 use jni::objects::JByteArray;
 use jni::sys::{jboolean, jint, jlong};
@@ -100,13 +102,22 @@ natives! {
         call.wait(cluster(session)?.set_modified(call.path(&path)?, UnixMs(time_ms.try_into()?)))
     }
 
-    "setReplication" fn set_replication(call, session: jlong, path: JByteArray<'local>, replicas: jint) -> () {
+    "setReplication" fn set_replication(
+        call,
+        session: jlong,
+        path: JByteArray<'local>,
+        replicas: jint,
+    ) -> () {
         let cluster = cluster(session)?;
         let path = call.path(&path)?;
-        let replicas = replicas.try_into()?;
+        let replicas: u8 = replicas.try_into()?;
         let current = call.wait(cluster.class_of(&path))?;
+        // A class of its own would detach the file from its directory's class.
+        if current.keeping.replicas == replicas {
+            return Ok(());
+        }
         match current.cold_after_ms {
-            Some(ms) => call.wait(cluster.set_cold_after(path, std::time::Duration::from_millis(ms), replicas)),
+            Some(ms) => call.wait(cluster.set_cold_after(path, Duration::from_millis(ms), replicas)),
             None => call.wait(cluster.set_class(path, Some(current.keeping.class), replicas)),
         }
     }

@@ -21,7 +21,10 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Exports functions as the static methods of `cairn.hadoop.Native` that have the given names.
 macro_rules! natives {
-    ($($java_name:literal fn $name:ident($call:ident $(, $argument:ident: $type:ty)* $(,)?) -> $result:ty $body:block)*) => {$(
+    ($(
+        $java_name:literal
+        fn $name:ident($call:ident $(, $argument:ident: $type:ty)* $(,)?) -> $result:ty $body:block
+    )*) => {$(
         #[unsafe(export_name = concat!("Java_cairn_hadoop_Native_", $java_name))]
         extern "system" fn $name<'local>(
             env: jni::EnvUnowned<'local>,

@@ -43,8 +43,11 @@ natives! {
     "list" fn list(call, session: jlong, path: JByteArray<'local>, with_locations: jboolean) -> jlong {
         let cluster = cluster(session)?;
         let path = call.path(&path)?;
-        let pages =
-            if with_locations { Pages::Located(cluster.list_located(path)) } else { Pages::Plain(cluster.list(path)) };
+        let pages = if with_locations {
+            Pages::Located(cluster.list_located(path))
+        } else {
+            Pages::Plain(cluster.list(path))
+        };
         Ok(LISTINGS.insert(Mutex::new(pages)))
     }
 

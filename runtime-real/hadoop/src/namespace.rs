@@ -31,8 +31,11 @@ natives! {
     ) -> JByteArray<'local> {
         let cluster = cluster(session)?;
         let path = call.path(&path)?;
-        let real =
-            if only_trusted { call.wait(cluster.trusted_path(path))? } else { call.wait(cluster.real_path(path))? };
+        let real = if only_trusted {
+            call.wait(cluster.trusted_path(path))?
+        } else {
+            call.wait(cluster.real_path(path))?
+        };
         call.array(&name::unescape(&real))
     }
 
@@ -119,7 +122,8 @@ natives! {
     "quota" fn quota(call, session: jlong, path: JByteArray<'local>) -> JByteArray<'local> {
         let path = call.path(&path)?;
         let quotas = call.wait(cluster(session)?.quotas_at(&path))?;
-        let limits = quotas.iter().find(|quota| quota.path == path).map(|quota| quota.limits).unwrap_or_default();
+        let own = quotas.iter().find(|quota| quota.path == path);
+        let limits = own.map(|quota| quota.limits).unwrap_or_default();
         let mut encoder = Encoder::default();
         encoder.long(limits.inodes.unwrap_or(NO_LIMIT));
         encoder.long(limits.bytes.unwrap_or(NO_LIMIT));
@@ -135,10 +139,8 @@ natives! {
         bytes: jlong,
         snapshots: jlong,
     ) -> () {
-        let mut limits = QuotaLimits::default();
-        limits.inodes = inodes.try_into().ok();
-        limits.bytes = bytes.try_into().ok();
-        limits.snapshots = snapshots.try_into().ok();
+        let limit = |value: jlong| value.try_into().ok();
+        let limits = QuotaLimits { inodes: limit(inodes), bytes: limit(bytes), snapshots: limit(snapshots) };
         call.wait(cluster(session)?.set_quota(call.path(&path)?, limits, false))
     }
 

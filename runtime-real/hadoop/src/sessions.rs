@@ -115,12 +115,16 @@ natives! {
         let Session { cluster, has_certificate } = &*SESSIONS.get(session)?;
         let user = call.text(&user)?;
         let groups: Vec<String> = call.text(&groups)?.split_terminator('\0').map(str::to_owned).collect();
-        // The master of a secure cluster knows the groups of its users.
-        let identity = if groups.is_empty() && !has_certificate {
+        // A user who has joined a secure cluster has the same groups with and without a proxy.
+        let identity = if *has_certificate {
+            let member = call.wait(cluster.member(&user))?;
+            Identity { user, groups: member.map_or(groups, |member| member.groups) }
+        } else if groups.is_empty() {
             cairn_client::account::named(&user)
         } else {
             Identity { user, groups }
         };
-        Ok(SESSIONS.insert(Session { cluster: cluster.with_identity(identity), has_certificate: *has_certificate }))
+        let cluster = cluster.with_identity(identity);
+        Ok(SESSIONS.insert(Session { cluster, has_certificate: *has_certificate }))
     }
 }

@@ -34,7 +34,8 @@ natives! {
         chunk_bytes: jlong,
     ) -> jlong {
         let opening = if replace { StreamOpening::Replace } else { StreamOpening::Create };
-        let mut stream = cluster(session)?.stream(call.path(&path)?).opening(opening).mode(creation_mode(mode, umask)?);
+        let mode = creation_mode(mode, umask)?;
+        let mut stream = cluster(session)?.stream(call.path(&path)?).opening(opening).mode(mode);
         if replication != 0 {
             stream = stream.replication(replication.try_into()?);
         }
@@ -66,7 +67,7 @@ natives! {
                     let piece = &mut buffer[..PIECE_BYTES.min(end - at)];
                     array.get_region(&call.env.borrow(), at.try_into()?, piece)?;
                     // SAFETY: `i8` and `u8` have the same layout, and all their values are valid.
-                    let data = unsafe { std::slice::from_raw_parts(piece.as_ptr().cast::<u8>(), piece.len()) };
+                    let data = unsafe { std::slice::from_raw_parts(piece.as_ptr().cast(), piece.len()) };
                     writer.write(data).await?;
                 }
                 Result::Ok(())

@@ -69,7 +69,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
     });
   }
 
-  /** Sets the file's own storage class, unless it has this replication already. */
+  /** Sets the file's own storage class. Its status changes when the master applies that, in the background. */
   @Override
   public boolean setReplication(Path path, short replication) throws IOException {
     return write(path, Failure::onExisting, (url, name) -> {
@@ -78,9 +78,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
       if (file == null || !file.requireWritable().isRegular()) {
         return false;
       }
-      if (file.replication != replicas) {
-        session.change(file.path, (handle, bytes) -> Native.setReplication(handle, bytes, replicas));
-      }
+      session.change(file.path, (handle, bytes) -> Native.setReplication(handle, bytes, replicas));
       return true;
     });
   }

@@ -41,8 +41,8 @@ final class Session {
     }
     try {
       String user = hadoopUser.getShortUserName();
-      byte[] groups = certifiedUser == null ? Names.encodeAll(Arrays.asList(hadoopUser.getGroupNames())) : new byte[0];
-      long session = own.callWithoutWaiting(client -> Native.actAs(client, Names.encode(user), groups));
+      byte[] groups = Names.encodeAll(Arrays.asList(hadoopUser.getGroupNames()));
+      long session = own.call(client -> Native.actAs(client, Names.encode(user), groups));
       return new Session(new Handle(session), user);
     } finally {
       own.release();

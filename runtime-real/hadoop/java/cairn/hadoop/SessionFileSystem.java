@@ -4,8 +4,10 @@ import java.io.IOException;
 import java.net.URI;
 import java.util.function.BiFunction;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.security.UserGroupInformation;
 
 /** The lowest layer of {@link CairnFileSystem}: its session, its URLs, and the frame around each operation. */
@@ -66,10 +68,17 @@ public abstract class SessionFileSystem extends FileSystem {
 
   @Override
   public Path makeQualified(Path path) {
-    URI uri = path.toUri();
-    // Hadoop would resolve the empty path of cairn://lake against the working directory.
-    boolean isBareAuthority = uri.getAuthority() != null && uri.getPath().isEmpty();
-    return super.makeQualified(isBareAuthority ? new Path(uri.getScheme(), uri.getAuthority(), "/") : path);
+    return super.makeQualified(Urls.withSlashAfterAuthority(path));
+  }
+
+  @Override
+  public FileStatus[] globStatus(Path pattern) throws IOException {
+    return super.globStatus(Urls.withSlashAfterAuthority(pattern));
+  }
+
+  @Override
+  public FileStatus[] globStatus(Path pattern, PathFilter filter) throws IOException {
+    return super.globStatus(Urls.withSlashAfterAuthority(pattern), filter);
   }
 
   @Override

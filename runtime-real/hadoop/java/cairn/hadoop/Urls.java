@@ -56,6 +56,13 @@ final class Urls {
     return new IllegalArgumentException("Wrong FS: " + path + ", expected: " + root + advice);
   }
 
+  /** Hadoop would take the empty path of {@code cairn://lake} for the working directory. */
+  static Path withSlashAfterAuthority(Path path) {
+    URI uri = path.toUri();
+    boolean isBare = uri.getAuthority() != null && uri.getPath().isEmpty();
+    return isBare ? new Path(uri.getScheme(), uri.getAuthority(), "/") : path;
+  }
+
   /** Returns whether a qualified path has no parent for Hadoop, as {@code cairn://lake/}. */
   static boolean isRoot(Path qualified) {
     return qualified.toUri().getPath().length() <= 1;
