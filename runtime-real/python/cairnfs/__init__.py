@@ -4,10 +4,12 @@ from .errors import CursorExpired, Fenced, LengthMismatch
 from .feeds import Event, Feed, Feeds, Watch
 from .files import CairnEditor, CairnReader, CairnWriter
 from .filesystem import CairnFileSystem
+from .locations import Block, Replica
 from .logs import Log, Record
 from .snapshots import Change, Snapshot, Snapshots
 
 __all__ = [
+    "Block",
     "CairnEditor",
     "CairnFileSystem",
     "CairnReader",
@@ -21,6 +23,7 @@ __all__ = [
     "LengthMismatch",
     "Log",
     "Record",
+    "Replica",
     "Snapshot",
     "Snapshots",
     "Watch",

@@ -10,7 +10,7 @@ from typing import Any
 from fsspec.utils import other_paths
 
 from ._trees import ClusterTree, Tree
-from ._values import PathLike, absolute, is_within, join, os_error
+from ._values import PathLike, is_within, join, os_error
 
 Pair = tuple[str, str]
 
@@ -63,8 +63,8 @@ def _move_pairs(tree: Tree, source: Any, target: Any, recursive: bool) -> list[P
     if isinstance(target, list):
         if not isinstance(source, list):
             raise TypeError("a list of destinations needs a list of sources")
-        return list(zip(map(absolute, source), map(absolute, target), strict=True))
-    to = absolute(target)
+        return list(zip(map(tree.absolute, source), map(tree.absolute, target), strict=True))
+    to = tree.absolute(target)
     if isinstance(source, list):
         sources = outermost(tree.expand(source, False, None, follow=False)) if source else []
         return [(path, join(to, basename(path))) for path in sources]

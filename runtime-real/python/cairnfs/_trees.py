@@ -18,7 +18,7 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import glob_translate
 
 from . import _native
-from ._values import PathLike, absolute, is_within, join, os_error
+from ._values import PathLike, Urls, is_within, join, os_error
 
 Info = dict[str, Any]
 OnError = str | Callable[[OSError], object]
@@ -217,11 +217,12 @@ class Tree(ABC):
 
 
 class ClusterTree(Tree):
-    def __init__(self, client: _native.Client) -> None:
+    def __init__(self, client: _native.Client, urls: Urls) -> None:
         self.client = client
+        self.urls = urls
 
     def absolute(self, path: PathLike) -> str:
-        return absolute(path)
+        return self.urls.absolute(path)
 
     def stat(self, path: str, follow: bool = True) -> Info:
         return self.client.info(path, follow)

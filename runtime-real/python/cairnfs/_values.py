@@ -13,14 +13,18 @@ PathLike: TypeAlias = str | os.PathLike[str]
 _HOST_AND_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):\d{1,5}", re.ASCII)
 
 
-def absolute(url: PathLike) -> str:
+def master_of(url: PathLike) -> str | None:
+    """Returns the master that a URL names. Without a port, an authority is the first name of the path."""
+    text = os.fspath(url)
+    authority = text[8:].partition("/")[0]
+    return authority if text.startswith("cairn://") and _HOST_AND_PORT.fullmatch(authority) else None
+
+
+def path_of(url: PathLike) -> str:
     """Returns the absolute path of a URL or path. Libraries add and drop slashes, so their number has no meaning."""
     path = os.fspath(url)
-    if path.startswith("cairn://") and _HOST_AND_PORT.fullmatch(host := path[8:].partition("/")[0]):
-        raise ValueError(
-            f"{path!r}: a Cairn URL has no host. Pass storage_options={{'masters': {host!r}}} or set CAIRN_MASTER. "
-            "For a directory of that name, write three slashes."
-        )
+    if master := master_of(path):
+        path = path.removeprefix(f"cairn://{master}")
     if path.startswith(("cairn:/", "cairn::")):
         path = path[7:]
     names: list[str] = []
@@ -30,6 +34,33 @@ def absolute(url: PathLike) -> str:
         elif name not in ("", "."):
             names.append(name)
     return "/" + "/".join(names)
+
+
+class Urls:
+    """Converts between the URLs and the paths of one cluster."""
+
+    def __init__(self, masters: list[str], url_master: str | None) -> None:
+        self._masters = {master.lower() for master in masters}
+        self._prefix = f"cairn://{url_master or ''}"
+
+    def check(self, master: str | None) -> None:
+        """Rejects a master that may belong to another cluster."""
+        if master is not None and master.lower() not in self._masters:
+            raise ValueError(
+                f"the URL names the master {master}, but this file system uses {', '.join(sorted(self._masters))}. "
+                "Get one for the URL from fsspec.url_to_fs, or add that master to `masters` or CAIRN_MASTER. "
+                "For a directory of that name, write three slashes."
+            )
+
+    def absolute(self, url: PathLike) -> str:
+        self.check(master_of(url))
+        return path_of(url)
+
+    def strip(self, url: PathLike | list[PathLike]) -> str | list[str]:
+        return [self.absolute(one) for one in url] if isinstance(url, list) else self.absolute(url)
+
+    def url(self, path: PathLike) -> str:
+        return self._prefix + self.absolute(path)
 
 
 def view(data: "ReadableBuffer") -> memoryview:

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple, Self
 
 from . import _native
-from ._values import PathLike, absolute
+from ._values import PathLike, Urls
 
 
 class Event(NamedTuple):
@@ -53,16 +53,17 @@ class Watch:
 class Feeds:
     """The feed settings of a file system, available as `CairnFileSystem.feeds`."""
 
-    def __init__(self, client: _native.Client) -> None:
+    def __init__(self, client: _native.Client, urls: Urls) -> None:
         self._client = client
+        self._urls = urls
 
     def enable(self, directory: PathLike, limit_bytes: int = 64 << 20, group: str | None = None) -> None:
         """Enables a feed, or replaces its settings. Members of `group` see every name below the directory."""
-        self._client.enable_feed(absolute(directory), limit_bytes, group)
+        self._client.enable_feed(self._urls.absolute(directory), limit_bytes, group)
 
     def disable(self, directory: PathLike) -> None:
         """Disables a feed, and drops its events."""
-        self._client.disable_feed(absolute(directory))
+        self._client.disable_feed(self._urls.absolute(directory))
 
     def list(self) -> list[Feed]:
         """Returns the feeds that this user may read."""

@@ -16,9 +16,10 @@ from . import _native, _transactions
 from ._targets import copy_lists, move, outermost
 from ._trees import UNREADABLE, ClusterTree, Info, LocalTree, OnError
 from ._unclosed import Output, store_postponed
-from ._values import PathLike, absolute, milliseconds, os_error, view
+from ._values import PathLike, Urls, master_of, milliseconds, os_error, path_of, view
 from .feeds import Feeds, Watch
 from .files import BlockReader, CairnEditor, CairnReader, CairnWriter, CompressedWriter, TextWriter
+from .locations import Block, Replica
 from .logs import Log, Record, records
 from .snapshots import Snapshots
 
@@ -62,6 +63,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         user: str | None = None,
         timeout: float | None = None,
         stale: float | None = None,
+        _url_master: str | None = None,
         **options: Any,
     ) -> None:
         if unknown := sorted(options.keys() - _IGNORED_OPTIONS):
@@ -69,7 +71,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 f"unknown option {unknown[0]!r}; the options are masters, identity, user, timeout and stale"
             )
         super().__init__()
-        masters = masters or os.environ.get("CAIRN_MASTER", "")
+        masters = masters or _url_master or os.environ.get("CAIRN_MASTER", "")
         identity = identity or os.environ.get("CAIRN_IDENTITY")
         addresses = masters.split(",") if isinstance(masters, str) else list(masters)
         identity = os.fspath(identity) if identity else None
@@ -78,6 +80,11 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
             addresses, identity, user, milliseconds("timeout", timeout), milliseconds("stale", stale)
         )
         self._transaction_key = (frozenset(addresses), identity, user)
+        self._urls = Urls(self._connection.masters, _url_master)
+        self._urls.check(_url_master)
+        self._absolute = self._urls.absolute
+        # The class accepts any master. An instance must not serve another cluster's URL from its own.
+        vars(self)["_strip_protocol"] = self._urls.strip
 
     @property
     def _client(self) -> _native.Client:
@@ -86,15 +93,15 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     @property
     def _tree(self) -> ClusterTree:
-        return ClusterTree(self._client)
+        return ClusterTree(self._client, self._urls)
 
     @functools.cached_property
     def snapshots(self) -> Snapshots:
-        return Snapshots(self._connection)
+        return Snapshots(self._connection, self._urls)
 
     @functools.cached_property
     def feeds(self) -> Feeds:
-        return Feeds(self._connection)
+        return Feeds(self._connection, self._urls)
 
     @property
     def transaction(self) -> _transactions.ThreadTransaction:
@@ -116,13 +123,17 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        return [absolute(one) for one in path] if isinstance(path, list) else absolute(path)
+        return [path_of(one) for one in path] if isinstance(path, list) else path_of(path)
+
+    @staticmethod
+    def _get_kwargs_from_urls(path: PathLike) -> dict[str, str]:
+        return {"_url_master": master} if (master := master_of(path)) else {}
 
     def unstrip_protocol(self, name: str) -> str:
-        return "cairn://" + absolute(name)
+        return self._urls.url(name)
 
     def info(self, path: PathLike, **kwargs: Any) -> Info:
-        return self._client.info(absolute(path), True) | {"name": absolute(path)}
+        return self._client.info(self._absolute(path), True) | {"name": self._absolute(path)}
 
     def exists(self, path: PathLike, **kwargs: Any) -> bool:
         return self._tree.kind(path) is not None
@@ -142,10 +153,10 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def symlink(self, src: PathLike, dst: PathLike) -> None:
         """Creates the symbolic link `dst`. As with `os.symlink`, a relative `src` starts at the link's directory."""
         target = os.fspath(src)
-        self._client.symlink(os.fsencode(absolute(target) if target.startswith("cairn:/") else target), absolute(dst))
+        self._client.symlink(os.fsencode(self._absolute(target) if target.startswith("cairn:/") else target), self._absolute(dst))
 
     def chmod(self, path: PathLike, mode: int) -> None:
-        self._client.chmod(absolute(path), mode)
+        self._client.chmod(self._absolute(path), mode)
 
     def modified(self, path: PathLike) -> datetime:
         return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
@@ -154,8 +165,17 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         info = self.info(path)
         return f"{info['content_id']}-{info['size']}"
 
+    def locations(self, path: PathLike, start: int = 0, end: int | None = None) -> list[Block]:
+        """Returns the blocks of a file that overlap a range of bytes, each with the chunkservers that hold it."""
+        if start < 0 or (end is not None and end < 0):
+            raise ValueError("start and end must not be negative")
+        return [
+            Block(offset, length, [Replica(*replica) for replica in replicas], is_corrupt)
+            for offset, length, replicas, is_corrupt in self._client.locations(self._absolute(path), start, end)
+        ]
+
     def ls(self, path: PathLike, detail: bool = True, **kwargs: Any) -> list[Any]:
-        return [entry if detail else entry["name"] for entry, _ in self._tree.ls(absolute(path))]
+        return [entry if detail else entry["name"] for entry, _ in self._tree.ls(self._absolute(path))]
 
     def find(
         self,
@@ -166,7 +186,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         on_error: OnError = "raise",
         **kwargs: Any,
     ) -> dict[str, Info] | list[str]:
-        return _listing(self._tree.find(absolute(path), maxdepth, on_error), withdirs, detail)
+        return _listing(self._tree.find(self._absolute(path), maxdepth, on_error), withdirs, detail)
 
     def glob(
         self,
@@ -204,10 +224,10 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         detail: bool = False,
         **kwargs: Any,
     ) -> Iterator[tuple[str, Any, Any]]:
-        return self._tree.walk(absolute(path), maxdepth, topdown, on_error, detail)
+        return self._tree.walk(self._absolute(path), maxdepth, topdown, on_error, detail)
 
     def mkdir(self, path: PathLike, create_parents: bool = True, **kwargs: Any) -> None:
-        self._client.mkdir(absolute(path), create_parents)
+        self._client.mkdir(self._absolute(path), create_parents)
 
     def makedirs(self, path: PathLike, exist_ok: bool = False) -> None:
         if exist_ok and self.isdir(path):
@@ -219,13 +239,13 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 raise
 
     def rmdir(self, path: PathLike) -> None:
-        path = absolute(path)
+        path = self._absolute(path)
         if self._client.info(path, False)["type"] != "directory":
             raise os_error(errno.ENOTDIR, path)
         self.rm_file(path)
 
     def rm_file(self, path: PathLike) -> None:
-        self._client.delete([absolute(path)], False)
+        self._client.delete([self._absolute(path)], False)
 
     def rm(self, path: PathLike | list[PathLike], recursive: bool = False, maxdepth: int | None = None) -> None:
         """Moves files to the trash. A whole tree goes there in one atomic step."""
@@ -252,7 +272,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         super().copy(*lists, recursive, on_error=on_error)
 
     def cp_file(self, path1: PathLike, path2: PathLike, **kwargs: Any) -> None:
-        self._client.copy(absolute(path1), absolute(path2))
+        self._client.copy(self._absolute(path1), self._absolute(path2))
 
     def mv(
         self,
@@ -279,7 +299,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not isinstance(paths, list):
             raise TypeError("paths must be a list")
         bounds = [bound if isinstance(bound, Sequence) else [bound] * len(paths) for bound in (starts, ends)]
-        results = self._client.read_ranges(list(zip(map(absolute, paths), bounds[0], bounds[1], strict=True)))
+        results = self._client.read_ranges(list(zip(map(self._absolute, paths), bounds[0], bounds[1], strict=True)))
         for result in results:
             if isinstance(result, OSError) and on_error != "return":
                 raise result
@@ -287,7 +307,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def cat_file(self, path: PathLike, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
         if not start and end is None:
-            return self._client.open(absolute(path)).read(-1)
+            return self._client.open(self._absolute(path)).read(-1)
         [result] = self.cat_ranges([path], start, end)
         if isinstance(result, OSError):
             raise result
@@ -295,7 +315,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **kwargs: Any) -> Any:
         paths = self.expand_path(path, recursive=recursive) if path != [] else []
-        if not isinstance(path, list) and paths == [absolute(path)]:
+        if not isinstance(path, list) and paths == [self._absolute(path)]:
             return self.cat_file(path, **kwargs)
         results = dict(zip(paths, self.cat_ranges(paths, kwargs.get("start"), kwargs.get("end")), strict=True))
         for name, result in list(results.items()):
@@ -317,7 +337,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         elif self._intrans:
             super().pipe(path, mode=mode)
         else:
-            self._client.write_files([(absolute(name), view(data)) for name, data in path.items()], _replaces(mode))
+            self._client.write_files([(self._absolute(name), view(data)) for name, data in path.items()], _replaces(mode))
 
     # fsspec's `get` and `put` transfer one file at a time, which is needed only for a callback, a transaction or a
     # repeated target.
@@ -341,7 +361,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not isinstance(lpath, str | os.PathLike) or kwargs.get("outfile") is not None:
             super().get_file(rpath, lpath, **kwargs)
         else:
-            self._client.download([(absolute(rpath), os.path.abspath(lpath))])
+            self._client.download([(self._absolute(rpath), os.path.abspath(lpath))])
             self._report(kwargs.get("callback"), lpath)
 
     def put(
@@ -371,7 +391,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if self._intrans:
             super().put_file(lpath, rpath, callback, mode, _permissions=os.stat(lpath).st_mode)
         else:
-            self._client.upload([(absolute(rpath), os.fspath(lpath))], _replaces(mode))
+            self._client.upload([(self._absolute(rpath), os.fspath(lpath))], _replaces(mode))
             self._report(callback, lpath)
 
     @staticmethod
@@ -394,9 +414,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if kind not in ("w", "x", "a"):
             return super().open(path, mode, compression=compression, **kwargs)
         text = {key: kwargs.pop(key) for key in ("encoding", "errors", "newline") if key in kwargs}
-        compression = get_compression(absolute(path), compression)
+        compression = get_compression(self._absolute(path), compression)
         autocommit = kwargs.pop("autocommit", not self._intrans)
-        file = self._open(absolute(path), kind, autocommit, _compression=compression, **kwargs)
+        file = self._open(self._absolute(path), kind, autocommit, _compression=compression, **kwargs)
         if not autocommit:
             self.transaction.files.append(file._output)
         return file if "b" in mode else TextWriter(file, **text)
@@ -410,7 +430,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         _compression: str | None = None,
         **kwargs: Any,
     ) -> Any:
-        path, kind, url = absolute(path), mode.replace("b", ""), self.unstrip_protocol(path)
+        path, kind, url = self._absolute(path), mode.replace("b", ""), self.unstrip_protocol(path)
         if kind == "r":
             reader = CairnReader(self, path, self._client.open(path))
             is_for_block_cache = kwargs.get("cache_type") == "none" and "size" in kwargs
@@ -445,7 +465,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def log(self, path: PathLike, exclusive: bool = False) -> Log:
         """Opens or creates an append log. With `exclusive`, all other writers get `Fenced` until it is closed."""
-        return Log(self._client.log(absolute(path), exclusive))
+        return Log(self._client.log(self._absolute(path), exclusive))
 
     def follow(
         self, path: PathLike, offset: int = 0, delimiter: bytes = b"\n", timeout: float | None = None
@@ -454,9 +474,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if not delimiter:
             raise ValueError("the delimiter must not be empty")
         timeout_ms = milliseconds("timeout", timeout)
-        return records(self._client.follow(absolute(path), offset), offset, delimiter, timeout_ms)
+        return records(self._client.follow(self._absolute(path), offset), offset, delimiter, timeout_ms)
 
     def watch(self, directory: PathLike, start: str = "now", timeout: float | None = None) -> Watch:
         """Iterates over a feed from `now`, `oldest` or a cursor, and waits for more events as `follow` does."""
         timeout_ms = milliseconds("timeout", timeout)
-        return Watch(self._client.watch(absolute(directory), start), timeout_ms)
+        return Watch(self._client.watch(self._absolute(directory), start), timeout_ms)

@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::batches;
-use crate::convert::{Failure, Path, info, os};
+use crate::convert::{Block, Failure, Path, block, info, os};
 use crate::feeds::{Feed, Watcher, parse_start};
 use crate::logs::{Follower, Log};
 use crate::overwrite::{self, NewFile};
@@ -139,6 +139,19 @@ impl Client {
             return Err(PyValueError::new_err(reason.to_string()));
         }
         Ok(Client { key: format!("{options:?}"), options })
+    }
+
+    #[getter]
+    fn masters(&self) -> Vec<String> {
+        self.options.masters.clone()
+    }
+
+    fn locations(&self, py: Python<'_>, path: Path, start: u64, end: Option<u64>) -> PyResult<Vec<Block>> {
+        let end = end.unwrap_or(u64::MAX);
+        let blocks = run!(self, py, path, |cluster| {
+            through_links(&cluster, &path, false, |path| cluster.locations(path, start..end)).await
+        })?;
+        Ok(blocks.into_iter().map(block).collect())
     }
 
     /// The name in the result has no symbolic links among its directories.

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use bytes::Bytes;
-use cairn_client::{ClientError, FileKind, FileStatus, MasterError, Reason, name};
+use cairn_client::{BlockLocation, ClientError, FileKind, FileStatus, MasterError, Reason, name};
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyOSError, PyTypeError};
 use pyo3::prelude::*;
@@ -73,6 +73,15 @@ pub(crate) fn info<'py>(py: Python<'py>, status: &FileStatus) -> PyResult<Bound<
         info.set_item("destination", OsString::from_vec(name::unescape_target(&status.notes).into_owned()))?;
     }
     Ok(info)
+}
+
+/// The fields of `cairnfs.Block`, with those of each `cairnfs.Replica`.
+pub(crate) type Block = (u64, u64, Vec<(String, String, String)>, bool);
+
+pub(crate) fn block(block: BlockLocation) -> Block {
+    let replicas =
+        block.replicas.into_iter().map(|replica| (replica.host, replica.address.to_string(), replica.rack));
+    (block.offset, block.length, replicas.collect(), block.is_corrupt)
 }
 
 /// An error of the cluster, or of a local file.

@@ -10,7 +10,7 @@ from clusters import Dev
 from cairnfs import CairnFileSystem, Change
 
 
-def test_a_url_is_only_a_path(fs, root):
+def test_a_url_without_a_port_is_only_a_path(fs, root):
     fs.pipe(f"{root}/f", b"x")
     for url in (f"cairn:/{root}/f", f"cairn://{root}/f", f"cairn:{root}/f", f"cairn://{root}/d/.././f"):
         assert fs.cat(url) == b"x"
@@ -18,6 +18,28 @@ def test_a_url_is_only_a_path(fs, root):
         assert file.read() == b"x"
     with pytest.raises(ValueError, match="CAIRN_MASTER"):
         fs.exists("cairn://host:7400/f")
+
+
+def test_a_url_with_a_port_names_a_master(dev, fs, root, monkeypatch):
+    url = f"cairn://{dev.master}{root}/f"
+    fs.pipe(url, b"x")
+    monkeypatch.setenv("CAIRN_MASTER", "other.invalid:7400")
+    for options in ({}, {"masters": [dev.master, dev.master]}):
+        with fsspec.open(url, **options) as file:
+            assert file.read() == b"x"
+    named, path = fsspec.url_to_fs(url)
+    assert (path, named.unstrip_protocol(path)) == (f"{root}/f", url)
+    assert pickle.loads(pickle.dumps(named)).cat(url) == b"x"
+    assert named.snapshots.create(root, "s") == f"cairn://{dev.master}{root}/.snapshot/s"
+
+
+def test_a_url_of_another_master_is_rejected(dev, fs, root):
+    url = f"cairn://other.invalid:7400{root}"
+    for call in (fs.rm, fs.ls, fs.open, fs._strip_protocol, fs.snapshots.list, lambda url: fs.mv(root, url)):
+        with pytest.raises(ValueError, match="other.invalid:7400"):
+            call(url)
+    with pytest.raises(ValueError, match="other.invalid:7400"):
+        fsspec.url_to_fs(url, masters=dev.master)
 
 
 @pytest.mark.parametrize("options", [{"timeout": "1"}, {"stale": -1}, {"masters": "no port"}, {"identity": "/missing"}])

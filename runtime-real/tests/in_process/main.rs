@@ -3,6 +3,7 @@
 
 mod attributes;
 mod cluster;
+mod locality;
 mod object_store;
 #[path = "../rig/mod.rs"]
 mod rig;

@@ -8,6 +8,7 @@ mod edits;
 mod fixture;
 mod follower;
 mod layers;
+mod locations;
 mod reader;
 mod requests;
 mod writer;

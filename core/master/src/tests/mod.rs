@@ -10,6 +10,7 @@ mod grants;
 mod history;
 mod layers;
 mod leadership;
+mod locality;
 mod log;
 mod reads;
 mod replicas;

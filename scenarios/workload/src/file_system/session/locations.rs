@@ -7,7 +7,7 @@ use super::observe::PAGE;
 use super::queries::{answered, granted};
 use super::{Checked, Workspace, violation};
 use crate::file_system::model::rights::READ;
-use crate::file_system::model::{Entry, Trees};
+use crate::file_system::model::Entry;
 use crate::file_system::{Attempt, identity};
 
 impl Workspace {
