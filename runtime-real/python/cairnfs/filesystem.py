@@ -84,7 +84,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self._urls.check(_url_master)
         self._absolute = self._urls.absolute
         # The class accepts any master. An instance must not serve another cluster's URL from its own.
-        vars(self)["_strip_protocol"] = self._urls.strip
+        self.__dict__["_strip_protocol"] = self._urls.strip
 
     @property
     def _client(self) -> _native.Client:
@@ -153,7 +153,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def symlink(self, src: PathLike, dst: PathLike) -> None:
         """Creates the symbolic link `dst`. As with `os.symlink`, a relative `src` starts at the link's directory."""
         target = os.fspath(src)
-        self._client.symlink(os.fsencode(self._absolute(target) if target.startswith("cairn:/") else target), self._absolute(dst))
+        self._client.symlink(
+            os.fsencode(self._absolute(target) if target.startswith("cairn:/") else target), self._absolute(dst)
+        )
 
     def chmod(self, path: PathLike, mode: int) -> None:
         self._client.chmod(self._absolute(path), mode)
@@ -337,7 +339,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         elif self._intrans:
             super().pipe(path, mode=mode)
         else:
-            self._client.write_files([(self._absolute(name), view(data)) for name, data in path.items()], _replaces(mode))
+            self._client.write_files(
+                [(self._absolute(name), view(data)) for name, data in path.items()], _replaces(mode)
+            )
 
     # fsspec's `get` and `put` transfer one file at a time, which is needed only for a callback, a transaction or a
     # repeated target.

@@ -22,7 +22,7 @@ fn blocks(entry: &LocatedEntry) -> Vec<(u64, Vec<u64>)> {
 
 #[test]
 fn listing_names_each_server_once_and_none_for_an_unreadable_file() {
-    let mut f = Fixture::new("aabb", config());
+    let mut f = Fixture::new("abab", config());
     f.files(9, &[&[1, 2], &[2, 3], &[4]]);
     f.rig.mkdir("/d").unwrap();
     f.rig.call(MasterRequest::Chmod { path: "/2".into(), mode: 0o600 }).unwrap();
@@ -31,7 +31,7 @@ fn listing_names_each_server_once_and_none_for_an_unreadable_file() {
         [[(9, [1, 2].into())].into(), [(9, [2, 3].into())].into(), [(9, Vec::new())].into(), Vec::new()];
     assert_eq!(page.entries.iter().map(blocks).collect::<Vec<_>>(), expected);
     let servers = page.servers.iter().map(|server| format!("{} {}", server.address, server.rack));
-    assert_eq!(servers.collect::<Vec<_>>(), ["cs1 a", "cs2 a", "cs3 b"]);
+    assert_eq!(servers.collect::<Vec<_>>(), ["cs1 a", "cs2 b", "cs3 a"]);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn server_on_the_writers_host_is_the_primary_and_racks_still_differ() {
     let mut f = Fixture::new("aaaabbbccc", config());
     for number in 0..12 {
         let servers = place_beside_first(&mut f, number, &[]);
-        assert!(matches!(servers[..], [1, 5..=7, 8..] | [1, 8.., 5..=7]), "{servers:?}");
+        assert!(matches!(servers[..], [1, 5..=7, 8..=10] | [1, 8..=10, 5..=7]), "{servers:?}");
     }
 }
 

@@ -93,7 +93,7 @@ const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
         (Topic::Holds, &[(Hold, 3), (MakeUnnamed, 2), (UseHeld, 6), (ReadHeld, 3), (EndLease, 1), (Purge, 2)]),
         (Topic::Locks, &[(Lock, 6)]),
         (Topic::Queries, &[(Query(Q::Stat), 5), (Query(Q::List), 4), (Query(Q::Read), 7), (Query(Q::SmallFiles), 1),
-                           (Query(Q::Locations), 3), (Look, 1)]),
+                           (Query(Q::Locations), 5), (Look, 1)]),
     ]
 };
 

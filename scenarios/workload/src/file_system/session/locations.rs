@@ -6,8 +6,8 @@ use cairn_core::message::FileKind;
 use super::observe::PAGE;
 use super::queries::{answered, granted};
 use super::{Checked, Workspace, violation};
-use crate::file_system::model::rights::READ;
 use crate::file_system::model::Entry;
+use crate::file_system::model::rights::READ;
 use crate::file_system::{Attempt, identity};
 
 impl Workspace {
