@@ -20,6 +20,8 @@ class Context:
     hdfs: Hdfs | None
     seed: int
     count: int | None  # None leaves the part's default
+    trino: Path | None = None  # the directory with Trino's `lib` and `plugin`
+    is_short: bool = False
 
     @property
     def jar(self) -> Path:

@@ -21,6 +21,7 @@ from .process import (
 
 MIB = 1 << 20
 DEV = "dev"
+LOOPBACK = "127.0.0.1"
 
 
 @dataclass(frozen=True)
@@ -41,6 +42,10 @@ class Daemons:
     chunkserver_tuning: dict[str, int] = field(default_factory=dict)
     # Makes each chunkserver's disk a tmpfs of this size. The caller must `isolate` itself, and unmount `disks`.
     disk_bytes: int | None = None
+    # A loopback address for each chunkserver, if they must look like separate machines.
+    hosts: tuple[str, ...] = ()
+    # Requires mutual TLS. The cluster's `environment` then names root's identity.
+    is_secure: bool = False
 
     @property
     def masters(self) -> tuple[str, ...]:
@@ -51,11 +56,11 @@ class Daemons:
         return tuple(f"chunkserver-{number + 1}" for number in range(len(self.racks)))
 
 
-def reserve_port() -> socket.socket:
+def reserve_port(host: str = LOOPBACK) -> socket.socket:
     """Binds without listening. A daemon can use the port, but the kernel assigns it to no other program in an outage."""
     reservation = socket.socket()
     reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    reservation.bind(("127.0.0.1", 0))
+    reservation.bind((host, 0))
     return reservation
 
 
@@ -91,7 +96,8 @@ class Cluster:
         return (str(self.programs / "cairn"), "--master", self.master)
 
     def address(self, name: str) -> str:
-        return f"127.0.0.1:{self.ports[name].getsockname()[1]}"
+        host, port = self.ports[name].getsockname()
+        return f"{host}:{port}"
 
     def create(self) -> None:
         (self.root / "client.yaml").write_text("identity: none\n")
@@ -117,12 +123,15 @@ class Cluster:
         until("`cairn dev` prints its address", has_greeted, 0.05)
 
     def create_daemons(self, shape: Daemons) -> None:
-        self.ports = {name: reserve_port() for name in shape.masters + shape.chunkservers}
+        hosts = dict(zip(shape.chunkservers, shape.hosts, strict=bool(shape.hosts)))
+        self.ports = {name: reserve_port(hosts.get(name, LOOPBACK)) for name in shape.masters + shape.chunkservers}
         masters = [self.address(name) for name in shape.masters]
         self.master = ",".join(masters)
         for name in shape.masters:
-            self.configure("cairn-master", name, masters=masters, data=str(self.root / name), tuning=shape.master_tuning)
-            self.start(name, *(["--new-cluster"] if name == shape.masters[0] else []))
+            security = {"secure": True} if shape.is_secure else {}
+            self.configure("cairn-master", name, masters=masters, data=str(self.root / name), tuning=shape.master_tuning, **security)
+            self.start_new_master(name, shape)
+        join = ("--join", self.call("invite", "servers")["invitation"]) if shape.is_secure else ()
         for name, rack in zip(shape.chunkservers, shape.racks, strict=True):
             disk = self.root / name
             settings = ({"rack": rack} if rack else {}) | ({"media": "ssd"} if shape.disk_bytes else {})
@@ -130,11 +139,26 @@ class Cluster:
             if shape.disk_bytes:
                 self.disks.append(disk)
                 run("mount", "-t", "tmpfs", "-o", f"size={shape.disk_bytes}", "tmpfs", disk)
-            self.start(name)
+            self.start(name, *join)
         until("a master leads", self.status)
         for address in masters[1:]:
             self.call("admin", "masters", "add", address)
         self.await_ready()
+
+    def start_new_master(self, name: str, shape: Daemons) -> None:
+        is_first = name == shape.masters[0]
+        options = ["--new-cluster"] if is_first else []
+        if not shape.is_secure:
+            self.start(name, *options)
+            return
+        secure = (self.programs / "cairn-master", "--config", self.root / f"{name}.yaml", "secure")
+        invitation = [] if is_first else [self.call("invite", "masters")["invitation"]]
+        output = run(*secure, *invitation, environment=self.environment)
+        self.start(name, *options)
+        if is_first:
+            identity = self.root / "root.identity"
+            run(self.programs / "cairn", "join", "--save", identity, output.split()[-1], environment=self.environment)
+            self.environment["CAIRN_IDENTITY"] = str(identity)
 
     def configure(self, program: str, name: str, **settings: object) -> None:
         (self.root / name).mkdir()
