@@ -50,6 +50,7 @@ class Jvm:
         self.package = package
         self.environment = environment | {"LC_ALL": "C.UTF-8"}
         classes = self.root / "classes"
+        classes.mkdir(exist_ok=True)
         self.class_path = os.pathsep.join(map(str, (classes, context.jar, *extra, *hadoop_jars())))
         sources = sorted((SOURCES / package).glob("*.java"))
         strict = ("-Xlint:all", "-Werror", "-proc:none", "-encoding", "UTF-8")

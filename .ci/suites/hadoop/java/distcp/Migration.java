@@ -40,13 +40,15 @@ public final class Migration {
 
   private void run() throws Exception {
     int files = createTree();
-    copy("the first copy", files);
-    copy("an update without changes", 0);
+    copy("the first copy", "-update", files);
+    copy("an update without changes", "-update", 0);
     write("large", 2 * MIB + 1);
     write("day=2/new", 100);
     hdfs.delete(in("day=1/part-0"), false);
     hdfs.setPermission(in("day=1/part-1"), new FsPermission("600"));
-    copy("an update", 2);
+    copy("an update", "-update", 2);
+    write("day=2/new", 100);
+    copy("an overwrite", "-overwrite", files);
     hdfs.delete(source, true);
   }
 
@@ -84,8 +86,8 @@ public final class Migration {
     }
   }
 
-  private void copy(String what, int expectedCopies) throws Exception {
-    String[] arguments = {"-update", "-delete", "-pbugpaxt", source.toString(), target.toString()};
+  private void copy(String what, String mode, int expectedCopies) throws Exception {
+    String[] arguments = {mode, "-delete", "-pbugpaxt", source.toString(), target.toString()};
     Job job = new DistCp(conf, OptionsParser.parse(arguments)).execute();
     long copies = job.getCounters().findCounter("org.apache.hadoop.tools.mapred.CopyMapper$Counter", "COPY").getValue();
     if (copies != expectedCopies) {
