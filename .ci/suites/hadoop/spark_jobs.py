@@ -4,14 +4,13 @@ import importlib
 import os
 import time
 import traceback
-from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, TypeVar
 
 from ..harness.process import Failure, require
 
-Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 
 SCHEMA = "id long, noise long, part int"
@@ -33,13 +32,13 @@ class Timing:
     scan_seconds: float
 
 
-def reporting_failures(job: Callable[Arguments, Result], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
-    """Spark's exceptions refer to the JVM, so they cannot pass to another process."""
+def reporting_failures(job: partial[Result]) -> Result:
+    """Spark's exceptions refer to the JVM, so they cannot pass to another process. The log has the details."""
     try:
-        return job(*args, **kwargs)
+        return job()
     except Exception as error:
         traceback.print_exc()
-        raise Failure(f"{job.__name__}: {str(error)[:3000]}") from None
+        raise Failure(f"{job.func.__name__}: {str(error)[:3000]}") from error
 
 
 def start_session(log: Path, environment: dict[str, str], settings: dict[str, str]) -> None:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import ParamSpec, Self, TypeVar
 
 from ..harness.cluster import LOOPBACK, Cluster, reserve_port
@@ -107,7 +108,7 @@ class Driver:
         self.pool.shutdown()
 
     def submit(self, job: Callable[Arguments, Result], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Future[Result]:
-        return self.pool.submit(spark_jobs.reporting_failures, job, *args, **kwargs)
+        return self.pool.submit(spark_jobs.reporting_failures, partial(job, *args, **kwargs))
 
     def call(self, job: Callable[Arguments, Result], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Result:
         return result_of(self.submit(job, *args, **kwargs))

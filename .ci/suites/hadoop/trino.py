@@ -10,11 +10,18 @@ from pathlib import Path
 from typing import Any
 
 from ..harness.cluster import LOOPBACK, Cluster, Daemons, reserve_port
-from ..harness.process import DEADLINE, Failure, kill_with_children, require, spawn, until
+from ..harness.process import (
+    DEADLINE,
+    Failure,
+    kill_with_children,
+    require,
+    spawn,
+    until,
+)
 from . import spark_jobs as jobs
 from .context import JAR, Context, report
 from .hdfs import write_site
-from .jvm import OPTIONS, check_jni, tool
+from .jvm import tool
 from .servers import await_server
 from .spark_processes import Driver
 
@@ -58,16 +65,16 @@ def run(context: Context) -> None:
     shape = Daemons(is_secure=True)
     with Cluster(context.programs, context.root, shape) as cluster, Driver(context, cluster, {"spark.master": "local[2]"}) as spark:
         spark.call(jobs.write_table, "cairn://lake/from-spark", ROWS, 2)
-        for directory in ("/lake/shop", "/lake/tmp"):
+        for directory in ("/lake/warehouse", "/lake/warehouse/shop", "/lake/tmp"):
             cluster.call("mkdir", directory)
             cluster.call("chmod", "1777", directory)
         with server(context, cluster) as url:
             ann = Client(url, "ann")
-            ann.query("CREATE SCHEMA shop WITH (location = 'cairn://lake/shop')")
+            ann.query("CREATE SCHEMA shop WITH (location = 'cairn://lake/warehouse/shop')")
             read_sparks_table(ann)
             write_table(cluster, ann)
             check_permissions(cluster, ann, Client(url, "bob"))
-        spark.call(jobs.check_table, "cairn://lake/shop/copy", ROWS)
+        spark.call(jobs.check_table, "cairn://lake/warehouse/shop/copy", ROWS)
         report("trino: Spark read its table")
 
 
@@ -85,7 +92,7 @@ def write_table(cluster: Cluster, ann: Client) -> None:
     ann.query("DELETE FROM copy WHERE part = 2")
     ann.query("INSERT INTO copy SELECT * FROM original WHERE part >= 2")
     require(ann.query(f"{DIGEST} copy") == ann.query(f"{DIGEST} original"), "Trino's table differs from its source")
-    owner = cluster.call("stat", "/lake/shop/copy/part=3")["owner"]
+    owner = cluster.call("stat", "/lake/warehouse/shop/copy/part=3")["owner"]
     require(owner == ann.user, f"{ann.user}'s partition belongs to {owner}")
     report("trino: it wrote a table as its user")
 
@@ -93,7 +100,7 @@ def write_table(cluster: Cluster, ann: Client) -> None:
 def check_permissions(cluster: Cluster, ann: Client, bob: Client) -> None:
     statement = "SELECT sum(id) FROM copy"
     expected = bob.query(statement)
-    cluster.call("chmod", "700", "/lake/shop/copy")
+    cluster.call("chmod", "700", "/lake/warehouse/shop/copy")
     require(ann.query(statement) == expected, "the owner cannot read a private table")
     try:
         bob.query(statement)
@@ -133,7 +140,7 @@ def configure(cluster: Cluster, home: Path, port: int) -> None:
     catalog = {
         "connector.name": "hive",
         "hive.metastore": "file",
-        "hive.metastore.catalog.dir": "cairn://lake/metastore",
+        "hive.metastore.catalog.dir": "cairn://lake/warehouse",
         "hive.metastore.user": "root",
         "hive.config.resources": home / "core-site.xml",
         "hive.hdfs.impersonation.enabled": "true",
@@ -152,7 +159,8 @@ def server(context: Context, cluster: Cluster) -> Iterator[str]:
         port = reservation.getsockname()[1]
         configure(cluster, home, port)
         properties = {"config": home / "config.properties", "java.io.tmpdir": home, "http-server.log.path": home / "requests.log"}
-        options = (*OPTIONS, "-Xmx2g", *(f"-D{name}={value}" for name, value in properties.items()))
+        # `-Xcheck:jni` is left out, because it complains about Trino's own libraries.
+        options = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx2g", *(f"-D{name}={value}" for name, value in properties.items()))
         environment = {"PATH": os.environ["PATH"], "HOME": str(home), "LC_ALL": "C.UTF-8"}
         trino = spawn(log, tool("java"), *options, "-cp", context.trino / "lib/*", "io.trino.server.TrinoServer", environment=environment)
         try:
@@ -162,4 +170,3 @@ def server(context: Context, cluster: Cluster) -> Iterator[str]:
             yield url
         finally:
             kill_with_children(trino)
-    check_jni(log)
