@@ -20,8 +20,6 @@ import org.apache.hadoop.fs.permission.FsPermission;
 
 /** The layer of {@link CairnFileSystem} for permissions, attributes, snapshots and quotas. */
 public abstract class AttributeFileSystem extends SessionFileSystem {
-  private static final int SET_GROUP_ID = 02000;
-
   AttributeFileSystem() {}
 
   private String realName(String name) throws Failure {
@@ -31,10 +29,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
   @Override
   public void access(Path path, FsAction action) throws IOException {
     read(path, (url, name) -> {
-      String real = session.target(name, Purpose.READ).path;
-      if (!session.call(real, Purpose.READ, (handle, bytes) -> Native.allows(handle, bytes, action.ordinal()))) {
-        throw new Failure(Failure.Kind.DENIED, "permission denied (" + session.user + " needs " + action.SYMBOL + ")");
-      }
+      session.requireAccess(name, action);
       return null;
     });
   }
@@ -44,7 +39,7 @@ public abstract class AttributeFileSystem extends SessionFileSystem {
     change(path, (url, name) -> {
       Status file = session.target(name, Purpose.CHANGE);
       // Hadoop cannot express this bit, and chmod(1) keeps it too.
-      int mode = permission.toShort() | (file.isDirectory() ? file.mode & SET_GROUP_ID : 0);
+      int mode = permission.toShort() | (file.isDirectory() ? file.mode & Status.SET_GROUP_ID : 0);
       session.change(file.path, (handle, bytes) -> Native.chmod(handle, bytes, mode));
     });
   }

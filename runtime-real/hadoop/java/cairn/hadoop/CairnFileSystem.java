@@ -27,6 +27,7 @@ import org.apache.hadoop.fs.Options;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.PathFilter;
 import org.apache.hadoop.fs.RemoteIterator;
+import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsCreateModes;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.io.MultipleIOException;
@@ -101,14 +102,23 @@ public class CairnFileSystem extends AttributeFileSystem {
       throw new RemoteException(IllegalArgumentException.class.getName(), path + ": negative offset or length");
     }
     return read(path, (url, name) -> {
-      try {
-        return Blocks.locate(session, name, start, length);
-      } catch (Failure failure) {
-        failure.rethrowUnless(Kind.INVALID_ARGUMENT);
-        Status target = session.target(name, Purpose.READ).requireFile();
-        return target.isRegular() ? Blocks.locate(session, target.path, start, length) : Blocks.NONE;
+      BlockLocation[] blocks = locate(name, start, length);
+      // The master hides the hosts of a file that the user cannot read, but does not refuse.
+      if (blocks.length == 0 || blocks[0].getHosts().length == 0) {
+        session.requireAccess(name, FsAction.READ);
       }
+      return blocks;
     });
+  }
+
+  private BlockLocation[] locate(String name, long start, long length) throws Failure {
+    try {
+      return Blocks.locate(session, name, start, length);
+    } catch (Failure failure) {
+      failure.rethrowUnless(Kind.INVALID_ARGUMENT);
+      Status target = session.target(name, Purpose.READ).requireFile();
+      return target.isRegular() ? Blocks.locate(session, target.path, start, length) : Blocks.NONE;
+    }
   }
 
   @Override
@@ -127,6 +137,7 @@ public class CairnFileSystem extends AttributeFileSystem {
       if (!settings.checksums) {
         return null;
       }
+      session.requireAccess(name, FsAction.READ);
       if (file.hasCrc() && length >= file.length) {
         return Contents.checksumOf(file.crc);
       }
@@ -195,8 +206,13 @@ public class CairnFileSystem extends AttributeFileSystem {
 
   /** Fences the file's writer and closes the file. Unlike HDFS, this waits, so it never returns false. */
   public boolean recoverLease(Path path) throws IOException {
-    change(path, (url, name) ->
-        session.change(session.target(name, Purpose.CHANGE).requireFile().requireWritable().path, Native::recover));
+    change(path, (url, name) -> {
+      Status file = session.target(name, Purpose.CHANGE).requireFile();
+      // For a closed file, HDFS needs no permission.
+      if (file.hasWriter() || file.isWritable()) {
+        session.change(file.requireWritable().path, Native::recover);
+      }
+    });
     return true;
   }
 

@@ -98,15 +98,12 @@ class CairnInputStream extends FSInputStream
   @Override
   public int read(byte[] target, int offset, int count) throws IOException {
     validatePositionedReadArgs(0, target, offset, count);
-    return read(ByteBuffer.wrap(target, offset, count));
+    return count == 0 ? 0 : read(ByteBuffer.wrap(target, offset, count));
   }
 
   @Override
   public synchronized int read(ByteBuffer target) throws IOException {
     checkOpen();
-    if (!target.hasRemaining()) {
-      return 0;
-    }
     if (position >= length) {
       return -1;
     }

@@ -69,8 +69,10 @@ final class Creation {
   }
 
   private void mkdirExactly(String path, Mode mode, boolean withParents) throws Failure {
+    // In HDFS, every new entry gets the group of its directory.
+    int bits = mode.bits | Status.SET_GROUP_ID;
     try {
-      session.change(path, (handle, name) -> Native.mkdir(handle, name, withParents, mode.bits, mode.umask));
+      session.change(path, (handle, name) -> Native.mkdir(handle, name, withParents, bits, mode.umask));
     } catch (Failure failure) {
       failure.rethrowUnless(Kind.ALREADY_EXISTS);
       Status existing = session.findTarget(path, Purpose.CHANGE);
@@ -89,7 +91,10 @@ final class Creation {
       return createWithParents(path, file, parents);
     } catch (Failure failure) {
       if (!flags.contains(CreateFlag.OVERWRITE) && !flags.contains(CreateFlag.APPEND)) {
-        throw failure;
+        failure.rethrowUnless(Kind.ALREADY_EXISTS);
+        Status existing = session.findTarget(path, Purpose.CHANGE);
+        boolean isOpen = existing != null && existing.hasWriter();
+        throw isOpen ? new Failure(Kind.TAKEN, "the file exists, and is being written") : failure;
       }
       failure.rethrowUnless(Kind.ALREADY_EXISTS, Kind.TAKEN, Kind.DENIED);
       Status existing = session.findTarget(path, Purpose.CHANGE);

@@ -3,6 +3,7 @@ package cairn.hadoop;
 import cairn.hadoop.Failure.Kind;
 import java.io.IOException;
 import java.util.Arrays;
+import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.security.UserGroupInformation;
 
 /** A cluster as one user sees it. The master follows no symbolic links, so this class resolves them. */
@@ -92,6 +93,13 @@ final class Session {
   Status target(String path, Purpose purpose) throws Failure {
     Status entry = entry(path, purpose);
     return entry.isLink() ? entry(realPath(entry.path, purpose), purpose) : entry;
+  }
+
+  void requireAccess(String path, FsAction action) throws Failure {
+    String real = target(path, Purpose.READ).path;
+    if (!call(real, Purpose.READ, (session, name) -> Native.allows(session, name, action.ordinal()))) {
+      throw new Failure(Kind.DENIED, "permission denied (" + user + " needs " + action.SYMBOL + ")");
+    }
   }
 
   /** Like {@link #target} before a change, but reports a name that is too long as missing. */

@@ -15,6 +15,7 @@ final class Status {
   private static final int IS_IN_SNAPSHOT = 16;
   /** Hadoop has no set-user-ID and set-group-ID bits. */
   static final int HADOOP_MODE_BITS = 01777;
+  static final int SET_GROUP_ID = 02000;
 
   /** The absolute path in Cairn, or the bare name for an entry of a directory. */
   final String path;
@@ -65,6 +66,10 @@ final class Status {
 
   boolean hasCrc() {
     return (flags & HAS_CRC) != 0;
+  }
+
+  boolean isWritable() {
+    return (flags & (IS_IN_SNAPSHOT | IS_WRITE_DENIED)) == 0;
   }
 
   Status requireFile() throws Failure {
