@@ -43,15 +43,16 @@ def check_jni(log: Path) -> None:
 
 
 class Jvm:
-    """Compiles one package of `java/`, and starts its programs. `extra` extends their class path."""
+    """Compiles one package of `java/` with `java/support`, and starts its programs. `extra` extends their class path."""
 
     def __init__(self, context: Context, package: str, environment: dict[str, str], *extra: Path) -> None:
         self.root = context.root
         self.package = package
         self.environment = environment | {"LC_ALL": "C.UTF-8"}
         classes = self.root / "classes"
+        classes.mkdir(exist_ok=True)
         self.class_path = os.pathsep.join(map(str, (classes, context.jar, *extra, *hadoop_jars())))
-        sources = sorted((SOURCES / package).glob("*.java"))
+        sources = [source for name in (package, "support") for source in sorted((SOURCES / name).glob("*.java"))]
         strict = ("-Xlint:all", "-Werror", "-proc:none", "-encoding", "UTF-8")
         run(tool("javac"), "-J-XX:TieredStopAtLevel=1", *strict, "-cp", self.class_path, "-d", classes, *sources)
 
