@@ -101,6 +101,7 @@ final class Creation {
       if (existing != null) {
         return openExisting(existing, flags, file);
       }
+      failure.rethrowUnless(Kind.ALREADY_EXISTS, Kind.TAKEN);
       // The file has just been deleted, or is a dangling link.
       return create(path, file, flags.contains(CreateFlag.OVERWRITE));
     }
