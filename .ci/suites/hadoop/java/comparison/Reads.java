@@ -60,7 +60,9 @@ final class Reads {
     for (int left = 6; left > 0; left--) {
       Call call = choose.oneOf(List.of(Call.values()));
       int count = choose.percent(8) ? 0 : 1 + choose.random.nextInt(choose.oneOf(List.of(20, 20, 1000, 200_000)));
-      if (call != Call.CLOSE || choose.percent(20)) {
+      // HDFS has no vectored reads of its own, so Hadoop's default does not know that the stream is closed.
+      boolean isClosed = script.stream().anyMatch(read -> read.call == Call.CLOSE);
+      if (call == Call.CLOSE ? choose.percent(20) : !(isClosed && call == Call.VECTORED)) {
         script.add(new Read(call, choose.offsetIn(name), count, choose.percent(50)));
       }
     }
@@ -142,9 +144,11 @@ final class Reads {
     String name = choose.orInSnapshot(choose.entry(), IN_SNAPSHOT_PERCENT);
     return switch (choose.random.nextInt(6)) {
       case 0 -> Operation.of("exists", name, "", client -> client.fs().exists(client.path(name)));
-      case 1 -> Operation.of("isFileClosed", name, "", client -> ((LeaseRecoverable) client.fs()).isFileClosed(client.path(name)));
+      // In a snapshot, HDFS answers for the current file.
+      case 1 -> name.startsWith(".snapshot") ? null
+          : Operation.of("isFileClosed", name, "", client -> ((LeaseRecoverable) client.fs()).isFileClosed(client.path(name)));
       // HDFS has no checksum of a file that is being written.
-      case 2 -> state.isOpen(name) ? null
+      case 2 -> state.isOpen(name) || name.startsWith(".snapshot") && !state.writers().isEmpty() ? null
           : Operation.of("getFileChecksum", name, "", client -> client.fs().getFileChecksum(client.path(name)));
       case 3 -> summarize(choose.percent(70) ? choose.directoryOrTop() : choose.file());
       default -> Operation.of("getFileStatus", name, "",

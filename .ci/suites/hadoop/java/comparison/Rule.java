@@ -35,16 +35,21 @@ enum Rule {
   /** To list a directory, Cairn needs only read permission, as POSIX does. */
   UNSEARCHABLE_DIRECTORY(given -> given.isOf(Reads.LISTINGS) && given.expected.is(Rule.DENIED) && !given.actual.isRefusal()
       && given.state.names(FileStatus::isDirectory).stream()
-          .anyMatch(name -> given.mayUser(name, FsAction.READ) && !given.mayUser(name, FsAction.EXECUTE))
+          .anyMatch(name -> given.mayUser(given.hdfs, name, FsAction.READ) && !given.mayUser(given.hdfs, name, FsAction.EXECUTE))
       && given.agreesForSuperuser(given.hdfs, given.actual)),
+
+  /** As in POSIX, moving a directory to another one needs write permission on it. The superuser then moves it. */
+  MOVE_OF_UNWRITABLE_DIRECTORY(given -> given.isOf("rename", "FileContext.rename") && given.actual.is(Rule.DENIED)
+      && !given.expected.isRefusal() && given.state.status(given.name()).isDirectory()
+      && !given.mayUser(given.cairn, given.name(), FsAction.WRITE) && given.agreesForSuperuser(given.cairn, given.expected)),
 
   /** A rename that moves nothing needs no permission. */
   RENAME_TO_ITSELF(given -> given.isOf("rename") && given.name().equals(given.operation.names().get(1))
       && given.expected.is(Rule.DENIED) && given.agreesForSuperuser(given.hdfs, given.actual)),
 
   /** HDFS rejects a change in a snapshot before it looks up the path. */
-  MISSING_PATH_IN_SNAPSHOT(given -> given.expected.is("SnapshotAccessControlException", "remote SnapshotAccessControlException")
-      && given.actual.is("FileNotFoundException", "ParentNotDirectoryException", "false", Rule.DENIED)),
+  BAD_PATH_IN_SNAPSHOT(given -> given.expected.is("SnapshotAccessControlException", "remote SnapshotAccessControlException")
+      && given.actual.is("FileNotFoundException", "FileAlreadyExistsException", "ParentNotDirectoryException", "false", Rule.DENIED)),
 
   /** HDFS's client leaves some standard exceptions wrapped. */
   UNWRAPPED_EXCEPTION(given -> given.expected.text().equals(Outcome.REMOTE + given.actual.text())
@@ -64,7 +69,7 @@ enum Rule {
 
   /** Cairn keeps the totals of each directory, and does not visit those below it. */
   SUMMARY_OF_UNREADABLE_TREE(given -> given.isOf("getContentSummary", "getQuotaUsage") && given.expected.is(Rule.DENIED)
-      && given.mayUser(given.name(), FsAction.READ_EXECUTE) && given.agreesForSuperuser(given.hdfs, given.actual)),
+      && given.mayUser(given.hdfs, given.name(), FsAction.READ_EXECUTE) && given.agreesForSuperuser(given.hdfs, given.actual)),
 
   /** One system denies an operation that would also fail for the superuser, and the other reports that second reason. */
   ORDER_OF_CHECKS(given -> given.expected.isRefusal() && given.actual.isRefusal()
@@ -85,19 +90,20 @@ enum Rule {
       return operation.names().get(0);
     }
 
-    boolean mayUser(String name, FsAction action) {
+    boolean mayUser(Side side, String name, FsAction action) {
       Operation access = Operation.change("access", name, action, client -> client.fs().access(client.path(name), action));
-      return !access.apply(hdfs.client(user)).isRefusal();
+      return !access.apply(side.client(user)).isRefusal();
     }
 
-    /** Repeats the operation on the side that has denied it. If it succeeds now, the trees will differ too. */
+    /** Repeats the operation on the side that has denied it. */
     boolean agreesForSuperuser(Side side, Outcome other) {
       Outcome repeated = operation.apply(side.client(Side.SUPERUSER));
       Case second = side == hdfs
           ? new Case(operation, user, repeated, other, state, hdfs, cairn)
           : new Case(operation, user, other, repeated, state, hdfs, cairn);
       return repeated.text().equals(other.text())
-          || Stream.of(FLUSHED_LENGTH, HOSTS_OF_UNREADABLE_FILE, UNWRAPPED_EXCEPTION, QUOTA_SUPERCLASS).anyMatch(rule -> rule.covers(second));
+          || Stream.of(FLUSHED_LENGTH, HOSTS_OF_UNREADABLE_FILE, UNWRAPPED_EXCEPTION, QUOTA_SUPERCLASS, BAD_PATH_IN_SNAPSHOT)
+              .anyMatch(rule -> rule.covers(second));
     }
   }
 

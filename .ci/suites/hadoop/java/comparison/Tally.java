@@ -1,15 +1,11 @@
 package comparison;
 
-import java.util.ArrayList;
 import java.util.EnumMap;
-import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 
 /** The counts and the differences of all rounds. */
 final class Tally {
-  private static final int EXAMPLES = 2;
-
   private static final class Counts {
     int applied;
     int refused;
@@ -17,7 +13,7 @@ final class Tally {
 
   private final Map<String, Counts> operations = new TreeMap<>();
   private final Map<Rule, Integer> tolerated = new EnumMap<>(Rule.class);
-  private final Map<String, List<String>> differences = new TreeMap<>();
+  private int differences;
 
   synchronized void count(Operation operation, Operation.Outcome reference) {
     Counts counts = operations.computeIfAbsent(operation.kind(), kind -> new Counts());
@@ -30,7 +26,8 @@ final class Tally {
   }
 
   synchronized void differ(String summary, String example) {
-    differences.computeIfAbsent(summary, key -> new ArrayList<>()).add(example);
+    System.out.println("DIFFERENT: " + summary + "\n" + example.indent(2).stripTrailing());
+    differences++;
   }
 
   /** Returns whether the systems have agreed. */
@@ -40,12 +37,8 @@ final class Tally {
     for (Rule rule : Rule.values()) {
       System.out.printf("tolerated %5d %s%n", tolerated.getOrDefault(rule, 0), rule);
     }
-    differences.forEach((summary, examples) -> {
-      System.out.println("DIFFERENT, " + examples.size() + " times: " + summary);
-      examples.stream().limit(EXAMPLES).forEach(example -> System.out.print(example.indent(2)));
-    });
     int total = operations.values().stream().mapToInt(counts -> counts.applied).sum();
-    System.out.println(total + " operations, " + differences.size() + " kinds of differences");
-    return differences.isEmpty();
+    System.out.println(total + " operations, " + differences + " differences");
+    return differences == 0;
   }
 }
