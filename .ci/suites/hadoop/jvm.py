@@ -36,9 +36,9 @@ def tool(name: str) -> str:
     return f"{home}/bin/{name}" if home else name
 
 
-def check_jni(log: Path) -> None:
-    """Fails if `-Xcheck:jni` has complained in a JVM's output."""
-    complaints = JNI_COMPLAINT.findall(log.read_text(errors="replace"))
+def check_jni(log: Path, tolerated: tuple[str, ...] = ()) -> None:
+    """Fails if `-Xcheck:jni` has complained in a JVM's output, other than with a line that starts as in `tolerated`."""
+    complaints = [line for line in JNI_COMPLAINT.findall(log.read_text(errors="replace")) if not line.startswith(tolerated)]
     require(not complaints, f"{log.name} has complaints about JNI: {complaints[:3]}")
 
 

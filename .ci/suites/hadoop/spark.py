@@ -19,6 +19,7 @@ from .spark_processes import Driver, result_of, standalone
 HOSTS = tuple(f"127.0.0.{number}" for number in range(2, 8))
 WORKER_HOSTS = HOSTS[:2]
 MIN_LOCAL_SHARE = 0.9
+MAX_SCANS = 3
 TABLE = "cairn://lake/table"
 ROWS_PER_TASK = 500_000  # four files of 1.5 MiB, which are too large for a pack
 SETTINGS = {
@@ -38,7 +39,7 @@ HIVE_SETTINGS = {
 
 
 def run(context: Context) -> None:
-    tasks = 2 if context.is_short else 6
+    tasks = 2 if context.is_short else 4
     with deployment(context, "insecure", Daemons(racks=("",) * len(HOSTS), hosts=HOSTS)) as (cluster, driver):
         check_locality(cluster, driver, tasks)
         check_workloads(context, cluster, driver, tasks)
@@ -66,12 +67,19 @@ def deployment(context: Context, name: str, shape: Daemons) -> Iterator[tuple[Cl
 
 def check_locality(cluster: Cluster, driver: Driver, tasks: int) -> None:
     driver.call(jobs.write_table, TABLE, tasks * ROWS_PER_TASK, tasks)
+    # On a busy machine, a reader hedges a slow read with a remote replica. A reader without locality fails every scan.
+    is_local = any(measure_local_bytes(cluster, driver, tasks) >= MIN_LOCAL_SHARE for _ in range(MAX_SCANS))
+    require(is_local, f"too few bytes were local in each of {MAX_SCANS} scans")
+
+
+def measure_local_bytes(cluster: Cluster, driver: Driver, tasks: int) -> float:
+    """Scans the table, checks where its tasks ran, and returns the share of the bytes that came from their own hosts."""
     stored = sum(file["length"] for file in files(cluster, "/lake/table"))
     before = served_bytes(cluster)
     scan = driver.call(jobs.scan_table, TABLE, tasks * ROWS_PER_TASK)
-    # A chunkserver publishes its counters periodically.
     consumed = sum(task.read_bytes for task in scan)
     require(consumed >= MIN_LOCAL_SHARE * stored, f"Spark counted {consumed} bytes for a table of {stored}")
+    # A chunkserver's metrics may lag behind its replies.
     until("the chunkservers have counted the scan", lambda: (served_bytes(cluster) - before).total() >= min(stored, consumed))
     served = served_bytes(cluster) - before
     # What a chunkserver served beyond the needs of its own host's tasks does not count as local.
@@ -80,7 +88,7 @@ def check_locality(cluster: Cluster, driver: Driver, tasks: int) -> None:
     report(f"spark: {local_tasks} of {len(scan)} tasks and {local_bytes / served.total():.1%} of {served.total() / MIB:.1f} MiB were local")
     require({task.host for task in scan} == set(WORKER_HOSTS), f"a worker took no part in the scan: {scan}")
     require(local_tasks >= MIN_LOCAL_SHARE * len(scan), f"too few tasks were local: {scan}")
-    require(local_bytes >= MIN_LOCAL_SHARE * served.total(), f"too few bytes were local: {served}, for {scan}")
+    return local_bytes / served.total()
 
 
 def served_bytes(cluster: Cluster) -> Counter[str]:

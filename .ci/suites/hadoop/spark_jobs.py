@@ -1,9 +1,12 @@
 """The Spark jobs. They run in the process of a `Driver`, and derive the expected results without touching a file."""
 
+import ctypes
 import importlib
 import os
+import signal
 import time
 import traceback
+import uuid
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,6 +18,7 @@ Result = TypeVar("Result")
 
 SCHEMA = "id long, noise long, part int"
 PARTITIONS = 4
+PR_SET_PDEATHSIG = 1
 
 spark: Any = None  # the session
 
@@ -43,6 +47,7 @@ def reporting_failures(job: partial[Result]) -> Result:
 
 def start_session(log: Path, environment: dict[str, str], settings: dict[str, str]) -> None:
     global spark
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)  # ends with the suite, however that ends
     with log.open("ab") as output:
         os.dup2(output.fileno(), 1)
         os.dup2(output.fileno(), 2)
@@ -93,12 +98,13 @@ def check_table(url: str, count: int) -> None:
 def scan_table(url: str, count: int) -> list[Task]:
     """Checks the table, and returns the tasks that have read it."""
     context = spark.sparkContext
-    context.setJobGroup(url, "scan")
+    group = str(uuid.uuid4())
+    context.setJobGroup(group, "scan")
     check_table(url, count)
     context.setJobGroup("other", "other")
     context._jsc.sc().listenerBus().waitUntilEmpty()
     tracker = context.statusTracker()
-    stage = min(stage for job in tracker.getJobIdsForGroup(url) for stage in tracker.getJobInfo(job).stageIds)
+    stage = min(stage for job in tracker.getJobIdsForGroup(group) for stage in tracker.getJobInfo(job).stageIds)
     listed = context._jsc.sc().statusStore().taskList(stage, 0, 10_000)
     tasks = [listed.apply(index) for index in range(listed.size())]
     return [Task(task.host(), task.taskLocality(), task.taskMetrics().get().inputMetrics().bytesRead()) for task in tasks]
@@ -132,6 +138,7 @@ def use_hive_table() -> None:
 
 def restart_stream(url: str) -> None:
     """Removes duplicates from overlapping inputs. Each run needs the offsets and the state of the earlier ones."""
+    # Executors cache the state by the id of a run, so the second run must load it from the checkpoint.
     for start in (0, 600):
         rows(start, start + 1000).write.mode("append").parquet(f"{url}/input")
         unique = spark.readStream.schema(SCHEMA).parquet(f"{url}/input").dropDuplicates(["id"])
@@ -139,7 +146,6 @@ def restart_stream(url: str) -> None:
         query.awaitTermination()
         consumed = sum(progress["numInputRows"] for progress in query.recentProgress)
         require(consumed == 1000, f"a run of the stream consumed {consumed} rows instead of 1000")
-        # Executors cache the state by the run's id, so the next run loads it from the checkpoint.
     check_table(f"{url}/output", 1600)
 
 

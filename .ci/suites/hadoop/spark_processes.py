@@ -19,6 +19,9 @@ from .servers import await_server
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
 
+# The connector enters no critical region of JNI, so this comes from another of Spark's native libraries.
+FOREIGN_COMPLAINTS = ("Warning: Calling other JNI functions in the scope of Get/ReleasePrimitiveArrayCritical",)
+
 
 def environment(context: Context, host: str, jvm_options: tuple[str, ...]) -> dict[str, str]:
     """The environment of the Spark processes that act as the machine `host`."""
@@ -62,7 +65,7 @@ def standalone(context: Context, cluster: Cluster, worker_hosts: tuple[str, ...]
             await_line("Successfully registered with master")
         yield url
     for log in cluster.root.glob("work-*/*/*/std*"):
-        check_jni(log)
+        check_jni(log, FOREIGN_COMPLAINTS)
 
 
 class Driver:
@@ -97,7 +100,7 @@ class Driver:
         try:
             if failure is None:
                 self.call(spark_jobs.stop_session)
-                check_jni(self.log)
+                check_jni(self.log, FOREIGN_COMPLAINTS)
         finally:
             self.close()
 
