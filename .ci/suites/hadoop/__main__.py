@@ -35,6 +35,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--hdfs-conf", metavar="DIR", type=Path, help="the directory with its hdfs-site.xml")
     parser.add_argument("--seed", metavar="S", type=int, default=1, help="seed of the random choices")
     parser.add_argument("--count", metavar="N", type=int, help="operations of `comparison`, or recoveries of `log`")
+    parser.add_argument("--round", metavar="N", type=int, action="append", default=[], help="only this round of `comparison`; repeatable")
     args = parser.parse_args()
     for name in ("cairn", "cairn-master", "cairn-chunkserver", JAR):
         if not (args.programs / name).is_file():
@@ -58,7 +59,7 @@ def main() -> int:
         root = Path(tempfile.mkdtemp(prefix=f"cairn-hadoop-{name}-")).resolve()
         report(f"{name}: starting in {root}")
         try:
-            PARTS[name].run(Context(args.programs.resolve(), root, hdfs, args.seed, args.count))
+            PARTS[name].run(Context(args.programs.resolve(), root, hdfs, args.seed, args.count, tuple(args.round)))
         except Failure as failure:
             report(f"{name}: FAILED: {failure}\nThe logs remain in {root}")
             return 1

@@ -9,6 +9,7 @@ OPERATIONS = 10_000
 
 def run(context: Context) -> None:
     assert context.hdfs
+    rounds = [f"round-{number}" for number in context.rounds]
     with Cluster(context.programs, context.root, Dev(("--dir", str(context.root / "data")))) as cluster:
         jvm = Jvm(context, "comparison", cluster.environment, context.hdfs.configuration)
-        jvm.run("Comparison", context.hdfs.url, cluster.master, str(context.seed), str(context.count or OPERATIONS))
+        jvm.run("Comparison", context.hdfs.url, cluster.master, str(context.seed), str(context.count or OPERATIONS), *rounds)

@@ -20,6 +20,7 @@ class Context:
     hdfs: Hdfs | None
     seed: int
     count: int | None  # None leaves the part's default
+    rounds: tuple[int, ...] = ()  # of the comparison; empty for all
 
     @property
     def jar(self) -> Path:

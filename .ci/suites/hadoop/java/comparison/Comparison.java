@@ -11,7 +11,7 @@ import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 
-/** Compares Cairn with HDFS in independent rounds. Arguments: HDFS_URL MASTERS SEED OPERATIONS. */
+/** Compares Cairn with HDFS in independent rounds. Arguments: HDFS_URL MASTERS SEED OPERATIONS [ROUND...]. */
 public final class Comparison {
   private static final int OPERATIONS_PER_ROUND = 200;
   /** HDFS waits for a heartbeat in each lease recovery and truncation, so rounds overlap. */
@@ -26,12 +26,16 @@ public final class Comparison {
     Path cairn = new Path("cairn:/" + directory);
     Random seeds = new Random(Long.parseLong(arguments[2]));
     int operations = Integer.parseInt(arguments[3]);
+    List<String> selected = List.of(arguments).subList(4, arguments.length);
     Tally tally = new Tally();
     ExecutorService pool = Executors.newFixedThreadPool(THREADS);
     List<Future<?>> rounds = new ArrayList<>();
     for (int first = 0; first < operations; first += OPERATIONS_PER_ROUND) {
-      String name = "round-" + rounds.size();
+      String name = "round-" + first / OPERATIONS_PER_ROUND;
       Random random = new Random(seeds.nextLong());
+      if (!selected.isEmpty() && !selected.contains(name)) {
+        continue;
+      }
       int count = Math.min(OPERATIONS_PER_ROUND, operations - first);
       rounds.add(pool.submit(() -> {
         boolean restrictsAccess = random.nextBoolean();

@@ -18,6 +18,10 @@ enum Rule {
   HOSTS_OF_UNREADABLE_FILE(given -> given.isOf("listFiles", "listLocatedStatus")
       && agreeButForOpenLengths(given.expected.text(), given.actual.text().replace(Views.HIDDEN_HOSTS, Views.VALID_BLOCKS))),
 
+  /** In a snapshot, the last block in HDFS includes what was appended to the file later. */
+  LAST_BLOCK_IN_SNAPSHOT(given -> given.name().startsWith(".snapshot/") && given.actual.text().replace(Views.HIDDEN_HOSTS, Views.VALID_BLOCKS)
+      .equals(given.expected.text().replaceAll(Views.EXCESSIVE_BLOCKS + ".*", Views.VALID_BLOCKS))),
+
   /** HDFS has an MD5 for an empty file, whichever type is configured. */
   CHECKSUM_OF_EMPTY_FILE(given -> given.expected.text().startsWith("MD5-of-0MD5-of-0CRC32:")
       && given.actual.is("COMPOSITE-CRC32:0x00000000")),
@@ -42,6 +46,12 @@ enum Rule {
   MOVE_OF_UNWRITABLE_DIRECTORY(given -> given.isOf("rename", "FileContext.rename") && given.actual.is(Rule.DENIED)
       && !given.expected.isRefusal() && given.state.status(given.name()).isDirectory()
       && !given.mayUser(given.cairn, given.name(), FsAction.WRITE) && given.agreesForSuperuser(given.cairn, given.expected)),
+
+  /** As in POSIX, an owner may name the group that the file has, without being a member. */
+  UNCHANGED_GROUP(given -> given.isOf("setOwner") && given.expected.is(Rule.DENIED) && !given.actual.isRefusal()
+      && given.state.status(given.name()).getOwner().equals(given.user)
+      && Stream.of("null", given.user)
+          .anyMatch(owner -> given.operation.details().equals(owner + ":" + given.state.status(given.name()).getGroup()))),
 
   /** A rename that moves nothing needs no permission. */
   RENAME_TO_ITSELF(given -> given.isOf("rename") && given.name().equals(given.operation.names().get(1))

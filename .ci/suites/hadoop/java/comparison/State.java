@@ -79,7 +79,15 @@ final class State {
   }
 
   boolean hasParent(String name) {
-    return entries.containsKey(name.substring(0, Math.max(0, name.lastIndexOf('/'))));
+    return entries.containsKey(parentOf(name));
+  }
+
+  FileStatus nearestAncestor(String name) {
+    return hasParent(name) ? entries.get(parentOf(name)) : nearestAncestor(parentOf(name));
+  }
+
+  private static String parentOf(String name) {
+    return name.substring(0, Math.max(0, name.lastIndexOf('/')));
   }
 
   boolean isOpen(String name) {
@@ -90,7 +98,7 @@ final class State {
     if (!name.contains("/")) {
       return false;
     }
-    String parent = name.substring(0, name.lastIndexOf('/'));
+    String parent = parentOf(name);
     Operation isFile = Operation.of("isFile", parent, "", client -> client.fs().getFileStatus(client.path(parent)).isFile());
     return isFile.apply(hdfs.client(Side.SUPERUSER)).is("true") || isBelowFile(parent);
   }

@@ -39,6 +39,6 @@ final class Tally {
     }
     int total = operations.values().stream().mapToInt(counts -> counts.applied).sum();
     System.out.println(total + " operations, " + differences + " differences");
-    return differences == 0;
+    return total > 0 && differences == 0;
   }
 }

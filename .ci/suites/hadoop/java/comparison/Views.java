@@ -21,6 +21,7 @@ record Views(Side.Client client, State state) {
   /** Precedes the length of a file that is being written. */
   static final String OPEN = "open:";
   static final String VALID_BLOCKS = "valid blocks";
+  static final String EXCESSIVE_BLOCKS = "blocks beyond the range or the file: ";
   static final String HIDDEN_HOSTS = "unreadable blocks without hosts";
 
   enum Depth {
@@ -76,7 +77,7 @@ record Views(Side.Client client, State state) {
     }
     BlockLocation last = blocks[blocks.length - 1];
     boolean isExcessive = endOf(blocks[0]) <= start || last.getOffset() >= end || endOf(last) > file.getLen();
-    return isExcessive && !state.isOpen(client.name(file.getPath())) ? "excessive: " + Arrays.toString(blocks) : VALID_BLOCKS;
+    return isExcessive && !state.isOpen(client.name(file.getPath())) ? EXCESSIVE_BLOCKS + Arrays.toString(blocks) : VALID_BLOCKS;
   }
 
   private boolean isReadable(FileStatus file) throws IOException {

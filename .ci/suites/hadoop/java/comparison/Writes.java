@@ -55,6 +55,10 @@ final class Writes {
 
   Operation create() {
     String name = choose.orInSnapshot(choose.percent(75) ? choose.fresh() : choose.entry(), 3);
+    // HDFS would give the new parents the ancestor's permissions without its sticky bit.
+    if (!state.hasParent(name) && state.nearestAncestor(name).getPermission().getStickyBit()) {
+      return null;
+    }
     Api api = choose.percent(50) ? Api.CREATE : choose.oneOf(List.of(Api.values()));
     // Only FileContext appends through `create`. The FileSystem of HDFS ignores that flag.
     EnumSet<CreateFlag> flags = choose.oneOf(api == Api.CONTEXT ? FLAGS : FLAGS.subList(0, FLAGS.size() - 1));
