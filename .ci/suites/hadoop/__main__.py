@@ -43,6 +43,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--short", action="store_true", help="`spark` without Hive and faults, and `benchmark` with tiny data")
     parser.add_argument("--seed", metavar="S", type=int, default=1, help="seed of the random choices")
     parser.add_argument("--count", metavar="N", type=int, help="operations of `comparison`, or recoveries of `log`")
+    parser.add_argument("--round", metavar="N", type=int, action="append", default=[], help="only this round of `comparison`; repeatable")
     args = parser.parse_args()
     for name in ("cairn", "cairn-master", "cairn-chunkserver", JAR):
         if not (args.programs / name).is_file():
@@ -78,7 +79,8 @@ def main() -> int:
         root = Path(tempfile.mkdtemp(prefix=f"cairn-hadoop-{name}-")).resolve()
         report(f"{name}: starting in {root}")
         try:
-            run_part(PARTS[name], Context(args.programs.resolve(), root, given_hdfs, args.seed, args.count, trino_home, args.short))
+            context = Context(args.programs.resolve(), root, given_hdfs, args.seed, args.count, tuple(args.round), trino_home, args.short)
+            run_part(PARTS[name], context)
         except Failure as failure:
             report(f"{name}: FAILED: {failure}\nThe logs remain in {root}")
             return 1
