@@ -28,7 +28,7 @@ SETTINGS = {
     "spark.task.maxFailures": "1",
     # Each file gets its own task. On a busy machine, a task waits for its host instead of moving to another.
     "spark.sql.files.openCostInBytes": "128m",
-    "spark.locality.wait": "60s",
+    "spark.locality.wait": "10s",
 }
 HIVE_SETTINGS = {
     "spark.sql.catalogImplementation": "hive",
@@ -67,13 +67,13 @@ def deployment(context: Context, name: str, shape: Daemons) -> Iterator[tuple[Cl
 
 def check_locality(cluster: Cluster, driver: Driver, tasks: int) -> None:
     driver.call(jobs.write_table, TABLE, tasks * ROWS_PER_TASK, tasks)
-    # On a busy machine, a reader hedges a slow read with a remote replica. A reader without locality fails every scan.
-    is_local = any(measure_local_bytes(cluster, driver, tasks) >= MIN_LOCAL_SHARE for _ in range(MAX_SCANS))
-    require(is_local, f"too few bytes were local in each of {MAX_SCANS} scans")
+    # On a busy machine, a slow read is hedged, and a waiting task moves. Without locality, every scan would fail.
+    is_local = any(measure_locality(cluster, driver, tasks) >= MIN_LOCAL_SHARE for _ in range(MAX_SCANS))
+    require(is_local, f"too few tasks or bytes were local in each of {MAX_SCANS} scans")
 
 
-def measure_local_bytes(cluster: Cluster, driver: Driver, tasks: int) -> float:
-    """Scans the table, checks where its tasks ran, and returns the share of the bytes that came from their own hosts."""
+def measure_locality(cluster: Cluster, driver: Driver, tasks: int) -> float:
+    """Scans the table, and returns the local share of its tasks or of its bytes, whichever is lower."""
     stored = sum(file["length"] for file in files(cluster, "/lake/table"))
     before = served_bytes(cluster)
     scan = driver.call(jobs.scan_table, TABLE, tasks * ROWS_PER_TASK)
@@ -87,8 +87,7 @@ def measure_local_bytes(cluster: Cluster, driver: Driver, tasks: int) -> float:
     local_tasks = sum(task.locality == "NODE_LOCAL" for task in scan)
     report(f"spark: {local_tasks} of {len(scan)} tasks and {local_bytes / served.total():.1%} of {served.total() / MIB:.1f} MiB were local")
     require({task.host for task in scan} == set(WORKER_HOSTS), f"a worker took no part in the scan: {scan}")
-    require(local_tasks >= MIN_LOCAL_SHARE * len(scan), f"too few tasks were local: {scan}")
-    return local_bytes / served.total()
+    return min(local_tasks / len(scan), local_bytes / served.total())
 
 
 def served_bytes(cluster: Cluster) -> Counter[str]:
