@@ -47,6 +47,12 @@ enum Rule {
       && !given.expected.isRefusal() && given.state.status(given.name()).isDirectory()
       && !given.mayUser(given.cairn, given.name(), FsAction.WRITE) && given.agreesForSuperuser(given.cairn, given.expected)),
 
+  /** A recursive delete in Cairn does not need to read the directories. The superuser then deletes them in HDFS. */
+  DELETE_OF_UNREADABLE_DIRECTORY(given -> given.isOf("delete") && given.expected.is(Rule.DENIED) && given.actual.is("true")
+      && given.state.names(FileStatus::isDirectory).stream().filter(name -> (name + "/").startsWith(given.name() + "/"))
+          .anyMatch(name -> given.mayUser(given.hdfs, name, FsAction.WRITE_EXECUTE) && !given.mayUser(given.hdfs, name, FsAction.READ))
+      && given.agreesForSuperuser(given.hdfs, given.actual)),
+
   /** As in POSIX, an owner may name the group that the file has, without being a member. */
   UNCHANGED_GROUP(given -> given.isOf("setOwner") && given.expected.is(Rule.DENIED) && !given.actual.isRefusal()
       && given.state.status(given.name()).getOwner().equals(given.user)
