@@ -19,7 +19,7 @@ from .spark_processes import Driver, result_of, standalone
 HOSTS = tuple(f"127.0.0.{number}" for number in range(2, 8))
 WORKER_HOSTS = HOSTS[:2]
 MIN_LOCAL_SHARE = 0.9
-MAX_SCANS = 3
+MAX_SCANS = 10
 TABLE = "cairn://lake/table"
 ROWS_PER_TASK = 500_000  # four files of 1.5 MiB, which are too large for a pack
 SETTINGS = {

@@ -59,7 +59,11 @@ def start_session(log: Path, environment: dict[str, str], settings: dict[str, st
 
 
 def stop_session() -> None:
+    """Also ends the JVM, which would otherwise delete its temporary files while the suite does."""
+    jvm = spark.sparkContext._gateway.proc
     spark.stop()
+    jvm.kill()
+    jvm.wait()
 
 
 def await_executors(count: int) -> None:
