@@ -1,7 +1,7 @@
 """Checks what has no counterpart in HDFS: outages, interruption, unsupported operations, URLs and security."""
 
 from ..harness import process
-from ..harness.cluster import DEV, Cluster, Dev
+from ..harness.cluster import DEV, Cluster, Daemons, Dev
 from .context import Context
 from .jvm import Jvm
 
@@ -11,6 +11,11 @@ def run(context: Context) -> None:
         jvm = Jvm(context, "behavior", cluster.environment)
         jvm.run("Surface", cluster.master)
         jvm.run("Outage", cluster.master, str(cluster.running[DEV].pid))
+
+    daemons = Daemons()
+    (context.root / "lost").mkdir()
+    with Cluster(context.programs, context.root / "lost", daemons) as cluster:
+        jvm.run("LostTail", cluster.master, *(str(cluster.running[name].pid) for name in daemons.chunkservers))
 
     data = context.root / "secure"
     with Cluster(context.programs, context.root, Dev(("--dir", str(data), "--secure"))) as cluster:

@@ -5,7 +5,7 @@ use jni::objects::JByteArray;
 use jni::sys::{jboolean, jint, jlong};
 
 use crate::encoding::Encoder;
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::sessions::cluster;
 
 /// Java's -1.
@@ -111,6 +111,9 @@ natives! {
 
     "usage" fn usage(call, session: jlong, path: JByteArray<'local>) -> JByteArray<'local> {
         let usage = call.wait(cluster(session)?.usage(call.path(&path)?))?;
+        if usage.incomplete {
+            return Err(Failure::other("the length of an open file is unknown until its chunkservers return"));
+        }
         let mut encoder = Encoder::default();
         encoder.long(usage.bytes);
         encoder.long(usage.files);
