@@ -154,7 +154,8 @@ impl Sources {
     }
 
     /// The same for the next read of `replica`, one of `replicas`. The only replica on this host gets all reads,
-    /// so each of them is also given the time for those that are ahead of it.
+    /// so each of them is also given the time for those that are ahead of it. It also competes with the reader
+    /// for the processor, so a delay of a few time slices means nothing.
     pub(super) fn replica_late_after(
         &self,
         config: &ClientConfig,
@@ -167,7 +168,8 @@ impl Sources {
             return late;
         }
         let ahead = self.load.get(&replica.server).map_or(0, |load| load.reads);
-        Span((late.0 * (1 + u64::from(ahead))).min(ms(config.read_timeout_ms.max(1)).0 / 20))
+        let timeout = ms(config.read_timeout_ms.max(1));
+        Span((late.0 * (1 + u64::from(ahead))).clamp(timeout.0 / 100, timeout.0 / 20))
     }
 
     /// The same for a decode request, which takes two round trips.
