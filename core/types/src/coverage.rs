@@ -63,8 +63,7 @@ impl Deref for Mark {
     fn deref(&self) -> &AtomicU64 {
         let (before, after) = TABLE.split_at(self.0 as usize % SLOTS);
         for (key, hits) in after.iter().chain(before) {
-            let previous_key =
-                key.fetch_update(Relaxed, Relaxed, |owner| (owner == VACANT).then_some(self.0));
+            let previous_key = key.try_update(Relaxed, Relaxed, |owner| (owner == VACANT).then_some(self.0));
             if previous_key.is_ok() || previous_key == Err(self.0) {
                 return hits;
             }

@@ -146,7 +146,7 @@ fn add_portable(sum: &mut [u8], bytes: &[u8], factor: u8) {
     }
     let mut products = [0; 256];
     for byte in 1..256_usize {
-        let lowest = byte & byte.wrapping_neg();
+        let lowest = byte.isolate_lowest_one();
         products[byte] = if byte == lowest {
             times(factor, byte as u8)
         } else {

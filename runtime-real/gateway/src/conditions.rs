@@ -29,6 +29,12 @@ pub(crate) fn take(headers: &mut HeaderMap, extensions: &mut Extensions) -> S3Re
     Ok(())
 }
 
+pub(crate) fn date_header(time: &Timestamp) -> Option<HeaderValue> {
+    let mut text = Vec::new();
+    time.format(TimestampFormat::HttpDate, &mut text).ok()?;
+    HeaderValue::from_bytes(&text).ok()
+}
+
 /// Parses a date in any of the three HTTP formats.
 pub(crate) fn date(text: &[u8]) -> Option<Timestamp> {
     let text = std::str::from_utf8(text).ok()?;
@@ -142,20 +148,12 @@ impl Conditions {
 
 /// Returns the headers of a `304 Not Modified` response.
 fn not_modified_headers(status: &FileStatus, metadata: &ObjectMetadata) -> HeaderMap {
-    let date = |time: &Timestamp| {
-        let mut text = Vec::new();
-        time.format(TimestampFormat::HttpDate, &mut text).ok()?;
-        HeaderValue::from_bytes(&text).ok()
-    };
     let cache_control = metadata.headers.cache_control.as_deref();
     let headers = [
         (ETAG, etag(status, metadata).to_http_header().ok()),
-        (LAST_MODIFIED, date(&modified(status))),
+        (LAST_MODIFIED, date_header(&modified(status))),
         (CACHE_CONTROL, cache_control.and_then(|value| HeaderValue::from_str(value).ok())),
-        (
-            EXPIRES,
-            metadata.headers.expires.as_ref().and_then(date).or_else(|| metadata.headers.verbatim_expires()),
-        ),
+        (EXPIRES, metadata.headers.expires_header()),
     ];
     headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }

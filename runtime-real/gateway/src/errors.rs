@@ -3,6 +3,8 @@
 use axum::http::StatusCode;
 use cairn_client::{ClientError, MasterError, Reason};
 use cairn_core_types::error::Denial;
+use s3s::stream::aws_chunked_stream::AwsChunkedStreamError;
+use s3s::stream::upload_stream::UploadStreamError;
 use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// Converts a client error to an S3 error. `bucket` is the path of the bucket's directory.
@@ -68,10 +70,8 @@ pub(crate) fn custom(code: &'static str, status: StatusCode, message: impl Into<
     error
 }
 
-/// Converts an error from reading a request body. The error types of `s3s` are private, so they are
-/// recognized by their text.
+/// Converts an error from reading a request body.
 pub(crate) fn broken_body(error: StdError) -> S3Error {
-    let text = error.to_string();
     let error = match error.downcast::<ClientError>() {
         // The body is the source of a copy.
         Ok(error) => return s3_error_for(*error, ""),
@@ -79,15 +79,15 @@ pub(crate) fn broken_body(error: StdError) -> S3Error {
     };
     match error.downcast::<S3Error>() {
         Ok(error) => *error,
-        Err(_) if text.contains("Sha256Mismatch") => custom(
+        Err(error) if matches!(error.downcast_ref(), Some(UploadStreamError::Sha256Mismatch)) => custom(
             "XAmzContentSHA256Mismatch",
             StatusCode::BAD_REQUEST,
             "x-amz-content-sha256 does not match the body",
         ),
-        Err(_) if text.contains("SignatureMismatch") => {
+        Err(error) if matches!(error.downcast_ref(), Some(AwsChunkedStreamError::SignatureMismatch)) => {
             s3_error!(SignatureDoesNotMatch, "the signature of a chunk does not match its data")
         }
-        Err(_) => s3_error!(IncompleteBody, "the body ended early: {text}"),
+        Err(error) => s3_error!(IncompleteBody, "the body ended early: {error}"),
     }
 }
 

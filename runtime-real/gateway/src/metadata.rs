@@ -94,9 +94,9 @@ pub(crate) struct Headers {
 }
 
 impl Headers {
-    /// [`Headers::expires_text`] as a header value.
-    pub(crate) fn verbatim_expires(&self) -> Option<HeaderValue> {
-        HeaderValue::from_str(self.expires_text.as_deref()?).ok()
+    pub(crate) fn expires_header(&self) -> Option<HeaderValue> {
+        let date = self.expires.as_ref().and_then(crate::conditions::date_header);
+        date.or_else(|| HeaderValue::from_str(self.expires_text.as_deref()?).ok())
     }
 }
 

@@ -43,15 +43,18 @@ pub(crate) fn encoding_of(header: Option<String>) -> Option<String> {
 
 /// Extracts the request headers that are stored with an object.
 macro_rules! headers {
-    ($input:expr, $extensions:expr) => {
+    ($input:expr) => {
         Headers {
             content_type: $input.content_type.clone(),
             content_encoding: $crate::responses::encoding_of($input.content_encoding.clone()),
             content_language: $input.content_language.clone(),
             content_disposition: $input.content_disposition.clone(),
             cache_control: $input.cache_control.clone(),
-            expires: $input.expires.clone(),
-            expires_text: $crate::expires::verbatim($extensions),
+            expires: $input.expires.as_deref().and_then($crate::expires::as_date),
+            expires_text: $input
+                .expires
+                .clone()
+                .filter(|text| !text.is_empty() && $crate::expires::as_date(text).is_none()),
         }
     };
 }
@@ -72,7 +75,6 @@ macro_rules! describe {
         $output.content_language = $input.response_content_language.or(headers.content_language);
         $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
         $output.cache_control = $input.response_cache_control.or(headers.cache_control);
-        $output.expires = headers.expires;
         $output.metadata = Some(metadata.user_metadata.clone().into_iter().collect());
         $output.parts_count = $span.parts;
         $output.content_range = $span.header(status);

@@ -106,7 +106,7 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, LineError> {
     for next in Parser::new_from_str_with_options(&text.text, options) {
         let (event, span) = next.map_err(|error| super::syntax::explain(&text.text, &error))?;
         let line = span.start.line();
-        if matches!(event, Event::DocumentEnd) {
+        if matches!(event, Event::DocumentEnd { .. }) {
             let ended = builder.root.take().filter(|node| !matches!(node.content, Content::Empty));
             match (&document, ended) {
                 (Some(first), Some(second)) => {
@@ -130,10 +130,10 @@ pub(super) fn parse(text: &Text) -> Result<Rc<Node>, LineError> {
 impl Builder {
     fn on_event(&mut self, event: Event<'_>, line: usize) -> Result<(), LineError> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 self.check(&text, line)?;
                 let is_tagged_as_text = has_string_tag(tag.as_deref(), line)?;
-                let plain = style == ScalarStyle::Plain && !is_tagged_as_text;
+                let plain = matches!(style, ScalarStyle::Plain { .. }) && !is_tagged_as_text;
                 if plain && text.split(is_odd_space).skip(1).any(|rest| rest.starts_with('#')) {
                     return Err(problem(line, "a comment needs an ordinary space before its `#`"));
                 }
@@ -141,16 +141,16 @@ impl Builder {
                 let content = if empty { Content::Empty } else { Content::Text(text.into_owned()) };
                 self.value(Node::new(line, content)?, anchor)?;
             }
-            Event::SequenceStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => {
                 has_string_tag(tag.as_deref(), line)?;
                 self.open.push((Open::List(Vec::new()), line, anchor));
             }
-            Event::MappingStart(_, anchor, tag) => {
+            Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 has_string_tag(tag.as_deref(), line)?;
                 let section = Open::Section { entries: Vec::new(), key: None, merged: Vec::new() };
                 self.open.push((section, line, anchor));
             }
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some((open, line, anchor)) = self.open.pop() else { return Ok(()) };
                 let content = match open {
                     Open::List(list) => Content::List(list),
@@ -158,7 +158,7 @@ impl Builder {
                 };
                 self.value(Node::new(line, content)?, anchor)?;
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let anchored = self.anchors.get(&anchor).cloned();
                 self.value(anchored.ok_or_else(|| problem(line, "this value refers to itself"))?, 0)?;
             }

@@ -61,7 +61,7 @@ async fn cancelled_write_stores_all_of_its_bytes_or_none() {
     let mut stored_count = 0;
     for polls in 0..40 {
         let mut file = cluster.create("/pieces").replace(true).await.unwrap();
-        let pieces = [b'a', b'b', b'c'].map(|byte| Bytes::from(vec![byte; 8 << 20]));
+        let pieces = b"abc".map(|byte| Bytes::from(vec![byte; 8 << 20]));
         file.write_bytes(pieces[0].clone()).await.unwrap();
         {
             let mut writing = std::pin::pin!(file.write_bytes(pieces[1].clone()));

@@ -78,9 +78,9 @@ pub(super) struct Late {
 /// The state of the whole model.
 #[derive(Debug, PartialEq, Eq, Default)]
 pub(super) struct State {
-    pub(super) nodes: SmallVec<[u32; 8]>,
-    pub(super) conns: SmallVec<[Conn; 8]>,
-    pub(super) late: SmallVec<[Late; 2]>,
+    pub(super) nodes: SmallVec<u32, 8>,
+    pub(super) conns: SmallVec<Conn, 8>,
+    pub(super) late: SmallVec<Late, 2>,
     pub(super) remaining: Budget,
     /// Disks lost so far.
     pub(super) lost: u8,
@@ -89,7 +89,7 @@ pub(super) struct State {
     /// The length and checksum of the chunk's first observed seal.
     pub(super) sealed: Option<(u32, u32)>,
     /// The number of connections so far: from, to, count.
-    serials: SmallVec<[(u8, u8, u8); 8]>,
+    serials: SmallVec<(u8, u8, u8), 8>,
 }
 
 /// Copies memory in bulk instead of element by element, because cloning dominates the search.
@@ -97,14 +97,14 @@ impl Clone for State {
     fn clone(&self) -> State {
         let State { nodes, conns, late, remaining, lost, lost_early, sealed, serials } = self;
         State {
-            nodes: SmallVec::from_slice(nodes),
-            conns: SmallVec::from_slice(conns),
-            late: SmallVec::from_slice(late),
+            nodes: SmallVec::from(nodes.as_slice()),
+            conns: SmallVec::from(conns.as_slice()),
+            late: SmallVec::from(late.as_slice()),
             remaining: *remaining,
             lost: *lost,
             lost_early: *lost_early,
             sealed: *sealed,
-            serials: SmallVec::from_slice(serials),
+            serials: SmallVec::from(serials.as_slice()),
         }
     }
 }
@@ -136,7 +136,7 @@ impl State {
         let Budget { kills, cuts, losses, master, resets, late, ticks, slow } = self.remaining;
         into.push(word([kills, cuts, losses, master]));
         into.push(word([resets, late, ticks | slow << 4, self.lost | self.lost_early << 4]));
-        let (length, crc) = self.sealed.map_or((u32::MAX, 0), |sealed| sealed);
+        let (length, crc) = self.sealed.unwrap_or((u32::MAX, 0));
         into.extend([length, crc]);
         let count = |n: usize| n as u8;
         let sizes = [self.nodes.len(), self.conns.len(), self.late.len(), self.serials.len()].map(count);

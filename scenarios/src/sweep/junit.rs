@@ -23,7 +23,7 @@ pub fn write(out: impl Write, summary: &Summary, profile: Profile, error: Option
         ("errors", &errors.to_string()),
         ("time", &seconds(summary.wall_ms)),
     ];
-    let mut xml = Writer::new_with_indent(out, b' ', 2);
+    let mut xml = Writer::new_with_indent(out, ' ', 2);
     xml.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
     xml.create_element("testsuites").with_attributes(totals).write_inner_content(|xml| {
         xml.create_element("testsuite").with_attributes(totals).write_inner_content(|xml| {

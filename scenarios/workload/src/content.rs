@@ -66,8 +66,8 @@ impl Content {
     fn generate(self, offset: u64, end: u64) -> Bytes {
         let first = offset / 8;
         let mut out = vec![0; (end.div_ceil(8) - first) as usize * 8];
-        for (index, word_bytes) in (first..).zip(out.chunks_exact_mut(8)) {
-            word_bytes.copy_from_slice(&self.word(index).to_le_bytes());
+        for (index, word_bytes) in (first..).zip(out.as_chunks_mut().0) {
+            *word_bytes = self.word(index).to_le_bytes();
         }
         let skip = (offset - first * 8) as usize;
         Bytes::from(out).slice(skip..skip + (end - offset) as usize)

@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             Ok(Some(translated)) => translated,
             Ok(None) => return ExitCode::SUCCESS,
             Err(reason) => {
-                finish("mount.cairn", Err(usage(reason)));
+                _ = finish("mount.cairn", Err(usage(reason)));
                 return mount::helper::exit_code(false, true);
             }
         };
@@ -103,7 +103,7 @@ fn main() -> ExitCode {
     if is_helper {
         let is_usage = result.as_ref().is_err_and(|error| exit_of(error) == Exit::Usage);
         let succeeded = result.is_ok();
-        finish("mount.cairn", result);
+        _ = finish("mount.cairn", result);
         return mount::helper::exit_code(succeeded, is_usage);
     }
     finish("cairn", result)

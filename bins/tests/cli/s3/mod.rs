@@ -237,7 +237,7 @@ impl Client {
     fn complete(&self, key: &str, upload: &str, etags: &[&str], headers: &[(&str, &str)]) -> Reply {
         let parts = etags.iter().copied();
         let action = self.bucket.complete_multipart_upload(self.key.as_ref(), key, upload, parts);
-        let body = action.clone().body();
+        let body = action.clone().body().unwrap();
         self.send_signed(action, headers, body.as_bytes())
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
             let replace = *replace;
             let mode = *mode;
             let modified = None;
-            let piece = Some(piece(data)).filter(|_| !data.is_empty());
+            let piece = (!data.is_empty()).then(|| piece(data));
             Vec::from([Part {
                 edit: Edit::Make { path, replace, mode, modified, piece },
                 bytes: data.clone(),
@@ -100,7 +100,7 @@ pub(super) fn parts_of(file: FileId, change: &FileEdit, record_bytes: u64) -> Ve
         }
         FileEdit::Publish(file) => {
             let SmallFile { path, replaces, mode, notes, data } = file.clone();
-            let piece = Some(piece(&data)).filter(|_| !data.is_empty());
+            let piece = (!data.is_empty()).then(|| piece(&data));
             Vec::from([Part { edit: Edit::Publish { path, replaces, mode, notes, piece }, bytes: data }])
         }
         FileEdit::SetAttributes { mode, owner, group, modified } => {

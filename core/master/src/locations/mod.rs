@@ -105,7 +105,7 @@ pub(crate) enum Quality {
 }
 
 /// A chunk's replicas with their quality, best first.
-pub(crate) type RatedReplicas = SmallVec<[(Quality, Replica); 4]>;
+pub(crate) type RatedReplicas = SmallVec<(Quality, Replica), 4>;
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct ReportProgress {

@@ -34,7 +34,7 @@ const STATES: [ReplicaState; 5] = [
 ];
 
 /// The replicas of one chunk.
-pub(super) type Replicas = SmallVec<[Replica; 3]>;
+pub(super) type Replicas = SmallVec<Replica, 3>;
 
 /// The health and replicas of one chunk.
 #[derive(Clone, Debug, Default, PartialEq, Hash)]

@@ -57,12 +57,12 @@ struct Copy {
     moves: bool,
 }
 
-type Servers = SmallVec<[ServerId; 8]>;
+type Servers = SmallVec<ServerId, 8>;
 
 impl Copy {
     /// Returns the servers on which this copy takes a stream, each once.
     fn servers(&self, target: ServerId) -> Servers {
-        let mut servers = Servers::from_slice(&[target]);
+        let mut servers = Servers::from([target]);
         for source in &self.sources {
             if !servers.contains(source) {
                 servers.push(*source);

@@ -62,5 +62,5 @@ pub(crate) async fn create(
     if let Some(acl @ BucketCannedACL::PUBLIC_READ) = acl {
         user.set_bucket_acl(&req.input.bucket, acl).await?;
     }
-    respond(CreateBucketOutput { location: Some(format!("/{}", req.input.bucket)) })
+    respond(CreateBucketOutput { location: Some(format!("/{}", req.input.bucket)), bucket_arn: None })
 }

@@ -94,6 +94,13 @@ impl Frontend {
             }
             config.normalize_forward_slash_path = false;
             config.xml_max_body_size = MAX_XML_BYTES as usize;
+            // Every body passes through a custom route, and the handlers enforce their own limits.
+            config.custom_route_max_body_size = None;
+            config.put_object_max_size = None;
+            config.normalize_content_length = false;
+            // The checks before `s3s` identify a call by its method, path and query, and not by its `x-id`.
+            config.operation_id_routing = false;
+            config.unsigned_amz_header_allowlist = signed::UNSIGNED_ALLOWED.map(String::from).into();
             service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
             service.build()
         };
@@ -275,5 +282,5 @@ impl Frontend {
 }
 
 fn error_response(error: S3Error) -> Result<HttpResponse, HttpError> {
-    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
+    error.to_http_response().map_err(|error| HttpError::from_std_error(Box::new(error)))
 }

@@ -71,7 +71,6 @@ impl S3Route for Plain {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
         conditions::take(&mut headers, &mut extensions)?;
-        expires::take_header(&mut headers, &mut extensions);
         let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
         // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them
         // before `s3s` reads a body.

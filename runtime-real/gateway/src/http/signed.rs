@@ -1,5 +1,5 @@
-//! Checks what a signature covers. `s3s` verifies that it is correct, but accepts any set of signed headers
-//! and any expiry time.
+//! Checks what a signature covers. `s3s` verifies that it is correct, but reports these problems with other
+//! errors than S3.
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -12,8 +12,21 @@ const MAX_PRESIGNED_SECS: u64 = 7 * 24 * 3600;
 
 /// Headers that may be unsigned, because they affect only how a request is sent, or are checksums that can
 /// only cause a rejection. Proxies add some of them.
-const UNSIGNED_ALLOWED: [&str; 10] = [
+pub(super) const UNSIGNED_ALLOWED: [&str; 23] = [
     "x-amz-cf-id",
+    "x-amz-checksum-algorithm",
+    "x-amz-checksum-crc32",
+    "x-amz-checksum-crc32c",
+    "x-amz-checksum-crc64nvme",
+    "x-amz-checksum-md5",
+    "x-amz-checksum-mode",
+    "x-amz-checksum-sha1",
+    "x-amz-checksum-sha256",
+    "x-amz-checksum-sha512",
+    "x-amz-checksum-type",
+    "x-amz-checksum-xxhash128",
+    "x-amz-checksum-xxhash3",
+    "x-amz-checksum-xxhash64",
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-decoded-content-length",
@@ -56,9 +69,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         return Ok(());
     };
     let is_signed = |name: &str| signed.is_some_and(|signed| signed.split(';').any(|other| other == name));
-    let must_be_signed = |name: &&str| {
-        name.starts_with("x-amz-") && !name.starts_with("x-amz-checksum-") && !UNSIGNED_ALLOWED.contains(name)
-    };
+    let must_be_signed = |name: &&str| name.starts_with("x-amz-") && !UNSIGNED_ALLOWED.contains(name);
     // `Host` must be signed: it identifies the store and may name the bucket.
     let significant = request.headers.keys().map(|name| name.as_str()).filter(must_be_signed);
     match significant.chain(["host"]).find(|name| !is_signed(name)) {

@@ -92,11 +92,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
     if from == to && !replaces_metadata {
         return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
-    let replacement = (
-        headers!(input, &req.extensions),
-        user_metadata(input.metadata)?,
-        tags_of(input.tagging.as_deref())?,
-    );
+    let replacement = (headers!(input), user_metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     for _ in 0..ATTEMPTS {
         let (status, old) = reader.readable(&from).await?;

@@ -179,7 +179,7 @@ fn if_range_matches(headers: &HeaderMap, status: &FileStatus, metadata: &ObjectM
     }
 }
 
-/// The response, with the `Expires` header that `s3s` cannot format.
+/// The response, with its `Expires` header.
 fn with_expires<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -> S3Response<T> {
     let mut response = S3Response::new(output);
     if let Some(value) = crate::expires::response_header(request, &metadata.headers) {

@@ -73,7 +73,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
     }
     let mode = user.object_mode(acl, &input.bucket, &input.key).await?;
     let mut metadata = ObjectMetadata {
-        headers: headers!(input, &req.extensions),
+        headers: headers!(input),
         user_metadata: user_metadata(input.metadata)?,
         tags: tags_of(input.tagging.as_deref())?,
         ..ObjectMetadata::default()

@@ -53,7 +53,7 @@ pub(crate) async fn create(
     };
     check_joinable(algorithm.as_deref(), is_full)?;
     let metadata = ObjectMetadata {
-        headers: headers!(input, &req.extensions),
+        headers: headers!(input),
         user_metadata: user_metadata(input.metadata)?,
         tags: tags_of(input.tagging.as_deref())?,
         upload: Some(Upload {

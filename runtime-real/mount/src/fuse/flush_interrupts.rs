@@ -8,15 +8,14 @@ use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
 use cairn_core_mount::LockWait;
-use fuser::asynchronous::SetAttr;
 use fuser::{
-    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, Forget, INodeNo, KernelConfig, LockOwner, Mode,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    RequestId, SecurityContext, TimeOrNow, WriteFlags,
+    AccessFlags, Errno, FallocateFlags, FileHandle, FileType, Filesystem, Forget, INodeNo, KernelConfig,
+    LockOwner, LockType, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, Whence, WriteFlags,
+    XattrFlags,
 };
 use tokio::sync::Notify;
 
@@ -56,7 +55,7 @@ fn lock_wait(
     ino: INodeNo,
     fh: FileHandle,
     owner: LockOwner,
-    kind: i32,
+    kind: LockType,
     process: u32,
 ) -> LockWait {
     LockWait {
@@ -66,7 +65,11 @@ fn lock_wait(
         handle: fh.0,
         owner: owner.0,
         range: None,
-        kind,
+        kind: match kind {
+            LockType::Read => libc::F_RDLCK,
+            LockType::Write => libc::F_WRLCK,
+            LockType::Unlock => libc::F_UNLCK,
+        },
         process,
     }
 }
@@ -105,7 +108,7 @@ impl Filesystem for WithFlushInterrupts {
         owner: LockOwner,
         start: u64,
         end: u64,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -122,7 +125,7 @@ impl Filesystem for WithFlushInterrupts {
         ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
-        kind: i32,
+        kind: LockType,
         pid: u32,
         sleep: bool,
         reply: ReplyEmpty,
@@ -158,52 +161,17 @@ impl Filesystem for WithFlushInterrupts {
         &self,
         request: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        crtime: Option<SystemTime>,
-        chgtime: Option<SystemTime>,
-        bkuptime: Option<SystemTime>,
-        flags: Option<BsdFileFlags>,
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let bits = mode.map(|mode| Mode::from_bits_truncate(mode as u16));
-        let mut changes = SetAttr::default();
-        changes.mode = bits;
-        changes.uid = uid;
-        changes.gid = gid;
-        changes.size = size;
-        changes.atime = atime;
-        changes.mtime = mtime;
         let immediate = self.dispatcher.run_inline(|file_system| {
             file_system.check_handle(fh).ok().and_then(|()| file_system.setattr_now(request, ino, &changes))
         });
         self.dispatcher.dispatch(|adapter| match immediate {
             Some((ttl, attributes)) => reply.attr(&ttl, &attributes),
-            None => adapter.setattr(
-                request,
-                ino,
-                mode,
-                uid,
-                gid,
-                size,
-                atime,
-                mtime,
-                ctime,
-                fh,
-                crtime,
-                chgtime,
-                bkuptime,
-                flags,
-                kill_suid_gid,
-                reply,
-            ),
+            None => adapter.setattr(request, ino, changes, fh, kill_suid_gid, reply),
         });
     }
 
@@ -260,9 +228,9 @@ impl Filesystem for WithFlushInterrupts {
     forward! {
         lookup(parent: INodeNo, name: &OsStr, reply: ReplyEntry);
         readlink(ino: INodeNo, reply: ReplyData);
-        mknod(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, rdev: u32, owner: Owner,
+        mknod(parent: INodeNo, name: &OsStr, kind: FileType, mode: Mode, umask: Mode, rdev: u32, owner: Owner,
             labels: &[SecurityContext<'_>], reply: ReplyEntry);
-        mkdir(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, owner: Owner,
+        mkdir(parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, owner: Owner,
             labels: &[SecurityContext<'_>], reply: ReplyEntry);
         unlink(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
         rmdir(parent: INodeNo, name: &OsStr, reply: ReplyEmpty);
@@ -272,15 +240,15 @@ impl Filesystem for WithFlushInterrupts {
             owner: Option<Owner>, reply: ReplyEmpty);
         link(ino: INodeNo, new_parent: INodeNo, new_name: &OsStr, reply: ReplyEntry);
         open(ino: INodeNo, flags: OpenFlags, kill_suid_gid: bool, reply: ReplyOpen);
-        create(parent: INodeNo, name: &OsStr, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool,
+        create(parent: INodeNo, name: &OsStr, mode: Mode, umask: Mode, flags: OpenFlags, kill_suid_gid: bool,
             owner: Owner, labels: &[SecurityContext<'_>], reply: ReplyCreate);
-        tmpfile(parent: INodeNo, mode: u32, umask: u32, flags: i32, kill_suid_gid: bool, owner: Owner,
+        tmpfile(parent: INodeNo, mode: Mode, umask: Mode, flags: OpenFlags, kill_suid_gid: bool, owner: Owner,
             labels: &[SecurityContext<'_>], reply: ReplyCreate);
         release(ino: INodeNo, fh: FileHandle, flags: OpenFlags, owner: Option<LockOwner>, flush: bool,
             reply: ReplyEmpty);
         fsync(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
-        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32, reply: ReplyEmpty);
-        lseek(ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek);
+        fallocate(ino: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: FallocateFlags, reply: ReplyEmpty);
+        lseek(ino: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek);
         opendir(ino: INodeNo, flags: OpenFlags, reply: ReplyOpen);
         readdir(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory);
         readdirplus(ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus);
@@ -288,12 +256,11 @@ impl Filesystem for WithFlushInterrupts {
         fsyncdir(ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty);
         statfs(ino: INodeNo, reply: ReplyStatfs);
         syncfs(ino: INodeNo, reply: ReplyEmpty);
-        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: i32, position: u32, kill_sgid: bool,
+        setxattr(ino: INodeNo, name: &OsStr, value: &[u8], flags: XattrFlags, position: u32, kill_sgid: bool,
             reply: ReplyEmpty);
         listxattr(ino: INodeNo, size: u32, reply: ReplyXattr);
         removexattr(ino: INodeNo, name: &OsStr, reply: ReplyEmpty);
         access(ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty);
-        getlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: i32, pid: u32,
-            reply: ReplyLock);
+        getlk(ino: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64, kind: LockType, reply: ReplyLock);
     }
 }

@@ -12,7 +12,7 @@ struct IdMap(Vec<[u64; 3]>);
 impl IdMap {
     fn parse(text: &str) -> IdMap {
         let numbers: Vec<u64> = text.split_whitespace().filter_map(|number| number.parse().ok()).collect();
-        IdMap(numbers.chunks_exact(3).map(|range| [range[0], range[1], range[2]]).collect())
+        IdMap(numbers.as_chunks().0.to_vec())
     }
 
     fn covers(&self, outer_id: u32) -> bool {

@@ -42,8 +42,8 @@ fn only_writes_that_wait_for_a_sync_get_disk_hints() {
 #[test]
 fn ready_waits_for_the_journal() {
     let mut world = World::new();
-    for node in 0..2 {
-        world.nodes[node].hanging_op = Some(JOURNAL_SYNC);
+    for node in &mut world.nodes[0..2] {
+        node.hanging_op = Some(JOURNAL_SYNC);
     }
     world.write(5, b"not yet");
     assert_eq!(world.committed(), 0);
@@ -68,8 +68,8 @@ fn committed_data_survives_power_loss_on_all_servers() {
 fn unsynced_bytes_are_cut_by_recovery_and_not_taken_for_damage() {
     let mut world = World::new();
     let grant = world.write(9, b"promised");
-    for node in 0..3 {
-        world.nodes[node].hanging_op = Some("Sync(");
+    for node in &mut world.nodes[0..3] {
+        node.hanging_op = Some("Sync(");
     }
     world.append(9, 2, 8, b" and not");
     for node in 0..3 {
@@ -104,8 +104,8 @@ fn an_append_that_does_not_fit_is_refused() {
 #[test]
 fn a_duplicate_is_not_acknowledged_before_it_is_committed() {
     let mut world = World::new();
-    for node in 1..3 {
-        world.nodes[node].hanging_op = Some(DATA_SYNC);
+    for node in &mut world.nodes[1..3] {
+        node.hanging_op = Some(DATA_SYNC);
     }
     world.write(5, b"one");
     world.append(5, 1, 0, b"one");

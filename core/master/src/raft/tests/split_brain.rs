@@ -84,7 +84,7 @@ fn only_a_serving_history_with_other_records_supersedes_this_one() {
     for (serves, is_contained, expected) in [(true, false, true), (false, false, false), (true, true, false)]
     {
         let mut f = Fixture::starting();
-        let own = Some(f.position(0)).filter(|_| is_contained);
+        let own = is_contained.then(|| f.position(0));
         receive_accepted_status(&mut f, 9, 0, |status| {
             (status.serves, status.commit_position) = (serves, own.or(status.commit_position))
         });

@@ -77,7 +77,7 @@ pub fn decode(
     let mut other = None;
     let mut extended = ExtendedAcl::default();
     let mut previous = 0;
-    for entry in entries.chunks_exact(ENTRY_BYTES) {
+    for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
         let tag = u16::from_le_bytes([entry[0], entry[1]]);
         let bits = match entry[2..4] {
             [bits @ 0..=7, 0] => bits,

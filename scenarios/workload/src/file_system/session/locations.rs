@@ -70,7 +70,7 @@ impl Workspace {
             return Ok(());
         }
         let start = length * u64::from(attempt.variant % 4) / 4;
-        let end = if attempt.variant % 3 == 0 { start + 1 } else { length };
+        let end = if attempt.variant.is_multiple_of(3) { start + 1 } else { length };
         let user = &attempt.identity();
         let expected = self.state.look_up(user, path).and_then(|entry| {
             if !entry.is_frozen && self.state.may_read_by_id(user, &entry) {
