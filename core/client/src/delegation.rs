@@ -34,7 +34,7 @@ use self::queue::{Queue, QueueCall, QueueRequest};
 use self::routes::RouteCheck;
 pub use self::unsent::{Location, Loss, Operation, QueueReport, Unsent, UnsentFile, describe_attributes};
 use crate::action::internal_error;
-use crate::{ClientRequest, ClientResponse, ClientResult};
+use crate::{ClientRequest, ClientResponse, ClientResult, call_ids};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, FileId};
 use cairn_core_types::invariant::Violation;
@@ -42,9 +42,6 @@ use cairn_core_types::levels;
 use cairn_core_types::message::{Identity, MasterReply, MasterRequest, Pack, StorageOptions};
 use cairn_core_types::time::{Span, Time, UnixNs};
 use cairn_core_types::{reached, violation};
-
-/// The first call id used for internal calls.
-const FIRST_INTERNAL_CALL: u64 = 1 << 62;
 
 /// How often to renew the delegations, which is also how the mount learns of a recall.
 const RENEW_INTERVAL: Span = Span::from_ms(100);
@@ -196,7 +193,7 @@ impl Delegated {
         Delegated {
             host: Some(host),
             timeout,
-            last_call: FIRST_INTERNAL_CALL,
+            last_call: call_ids::DELEGATIONS.start,
             options,
             ..Delegated::default()
         }

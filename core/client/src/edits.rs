@@ -28,7 +28,7 @@ use super::appender::table::Appenders;
 use super::handles::Handles;
 use super::retry::backoff_delay;
 use super::timers::{TimerOwner, Timers};
-use super::{ClientResponse, ClientResult, FileEdit};
+use super::{ClientResponse, ClientResult, FileEdit, call_ids};
 use cairn_core_types::config::ms;
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, ChunkId, FileId, HandleId, UploadId};
@@ -41,8 +41,6 @@ use cairn_core_types::reached;
 use cairn_core_types::time::{Span, Time};
 use cairn_core_types::{invariant_violated, violation};
 
-/// The first call id used for the client's internal calls to its own appenders.
-const FIRST_INTERNAL_CALL: u64 = 1 << 63;
 /// A pack is ended after being unused for this long.
 const IDLE_TIMEOUT: Span = Span::from_ms(5_000);
 /// How often the client keeps a pack alive at the master while it has pending edits.
@@ -221,14 +219,14 @@ impl Job {
 
 impl Packs {
     /// An internal call whose result is ignored.
-    pub(super) const IGNORED_CALL: CallId = CallId(FIRST_INTERNAL_CALL);
+    pub(super) const IGNORED_CALL: CallId = CallId(call_ids::PACKS.start);
 
     pub(super) fn len(&self) -> usize {
         self.packs.len()
     }
 
     pub(super) fn is_internal_call(call: CallId) -> bool {
-        call.0 >= FIRST_INTERNAL_CALL
+        call_ids::PACKS.contains(&call.0)
     }
 
     fn next_number(&mut self) -> u64 {
@@ -354,7 +352,7 @@ impl Packs {
             open.appended += bytes.len() as u64;
             let handle = open.handle;
             let job = job.number;
-            let call = CallId(FIRST_INTERNAL_CALL + self.next_number());
+            let call = CallId(call_ids::PACKS.start + self.next_number());
             self.pieces.insert(call, PieceOwner { pack: number, job, part });
             return Some((handle, call, bytes));
         }
@@ -591,7 +589,7 @@ impl Packs {
 
     fn close_pack(&mut self, env: &mut PackEnv<'_>, open: Option<OpenPack>, identity: Arc<Identity>) {
         let Some(open) = open else { return };
-        let call = CallId(FIRST_INTERNAL_CALL + self.next_number());
+        let call = CallId(call_ids::PACKS.start + self.next_number());
         env.with_appender(open.handle, |appender, cx| appender.on_close(cx, call));
         env.cx.request_as(identity, MasterRequest::EndPack { pack: open.file }, Origin::Ignored);
     }

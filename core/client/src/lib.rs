@@ -9,6 +9,7 @@ extern crate std;
 
 mod action;
 mod appender;
+mod call_ids;
 pub mod compaction;
 pub mod delegation;
 mod drafts;

@@ -9,12 +9,12 @@ use alloc::vec::Vec;
 
 use self::sessions::Sessions;
 pub(crate) use self::stream::Stream;
-use self::stream::{Awaiting, Destination, Ending, INTERNAL_CALL};
-use crate::ClientResponse;
+use self::stream::{Awaiting, Destination, Ending, internal_call};
 use crate::action::{Context, Origin, Requester, unexpected};
 use crate::appender::{Appender, Target};
 use crate::edits::{EditTarget, PackEnv, Packs, TargetFile};
 use crate::handles::BadHandle;
+use crate::{ClientResponse, call_ids};
 use cairn_core_types::error::{ClientError, MasterError};
 use cairn_core_types::id::{CallId, Durability, ExclusiveWriter, HandleId, WriterId};
 use cairn_core_types::message::{FileStatus, MasterReply, MasterRequest, StorageOptions, StreamOpening};
@@ -70,7 +70,7 @@ impl Streams {
 
     /// Returns the stream that has made this call, if it is an internal one.
     pub(crate) fn caller_of(call: CallId) -> Option<HandleId> {
-        (call.0 & INTERNAL_CALL != 0).then_some(HandleId(call.0 & !INTERNAL_CALL))
+        call_ids::STREAMS.contains(&call.0).then(|| HandleId(call.0 - call_ids::STREAMS.start))
     }
 
     pub(crate) fn on_open(&mut self, env: &mut PackEnv<'_>, requester: Requester, new: NewStream) {
@@ -156,7 +156,7 @@ impl Streams {
         let path = new.path.as_str().into();
         let target = Target { handle: appender, path, file, term, writer, chunk_bytes: status.chunk_bytes };
         // Opening a tail of its own seals that of the earlier writer.
-        let length_call = status.growing.then_some(CallId(INTERNAL_CALL | handle.0));
+        let length_call = status.growing.then_some(internal_call(handle));
         env.appenders.add(Appender::new(target, identity.clone(), length_call, env.cx.now));
         env.with_appender(appender, Appender::pump);
 

@@ -79,7 +79,7 @@ fn an_idle_stream_keeps_its_lease_across_a_restart_of_the_master() {
 fn the_master_seals_the_file_of_a_silent_writer_which_then_fails_for_good() {
     run_scenario(64, async move |fixture| {
         let handle = create(&fixture, "/f").await;
-        fixture.write(handle, content(1, 100), 0, 100).await;
+        fixture.write(handle, content(1, 300), 0, 100).await;
         fixture.call(ClientRequest::Flush { handle }).await;
         assert!(stat(&fixture, "/f").await.has_exclusive_writer());
         let writer = &fixture.cluster.clients[0];
@@ -89,7 +89,7 @@ fn the_master_seals_the_file_of_a_silent_writer_which_then_fails_for_good() {
         assert!(!stat(&fixture, "/f").await.has_exclusive_writer());
         fixture.world.heal_all();
 
-        fixture.write(handle, content(1, 200), 100, 200).await;
+        fixture.write(handle, content(1, 300), 100, 200).await;
         for call in [
             ClientRequest::Flush { handle },
             ClientRequest::Flush { handle },

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::action::{Context, Origin, Requester, unexpected};
+use crate::call_ids;
 use crate::edits::{EditTarget, MAX_SMALL_FILE_BYTES, PackEnv, Packs};
 use crate::{ClientResponse, ClientResult, FileEdit, concatenate};
 use cairn_core_types::error::{ClientError, MasterError};
@@ -17,8 +18,10 @@ use cairn_core_types::id::{CallId, ExclusiveWriter, FileId, HandleId};
 use cairn_core_types::message::{FileStatus, Identity, MasterReply, MasterRequest};
 use cairn_core_types::{invariant, reached, violation};
 
-/// The calls of a stream to its appender and to the packs have this bit and the stream's handle.
-pub(super) const INTERNAL_CALL: u64 = 1 << 62;
+/// Returns the id of the stream's calls to its appender and to the packs.
+pub(super) fn internal_call(handle: HandleId) -> CallId {
+    CallId(call_ids::STREAMS.start + handle.0)
+}
 
 /// What a stream waits for.
 #[derive(Debug)]
@@ -226,7 +229,7 @@ impl Stream {
     }
 
     fn internal_call(&self) -> CallId {
-        CallId(INTERNAL_CALL | self.to.handle.0)
+        internal_call(self.to.handle)
     }
 
     fn send_record(&mut self, env: &mut PackEnv<'_>) {

@@ -35,7 +35,7 @@ pub(super) struct Fixture {
 
 fn label(id: CallId, request: &ClientRequest) -> String {
     match request {
-        _ if id.0 < FIRST_INTERNAL_CALL => "call".into(),
+        _ if id.0 < crate::call_ids::DELEGATIONS.start => "call".into(),
         ClientRequest::Append { handle, record, .. } => format!("append {} to {}", record.len(), handle.0),
         ClientRequest::Close { handle } => format!("close {}", handle.0),
         ClientRequest::Master(MasterRequest::FeatureLevel) => "level".into(),
