@@ -202,6 +202,9 @@ impl State {
     /// Records that a stream is closed, which has sealed its file.
     pub(in crate::file_system) fn close_stream(&mut self, id: NodeId) {
         self.node_mut(id).seal();
+        // That sets the change time again, after any rename during the stream.
+        let names = Vec::from_iter(self.names_of(id).map(String::from));
+        self.new_names.retain(|name| !names.contains(name));
     }
 
     /// Returns the file that an edit may change. In the library, the owner may do so regardless of the mode,
