@@ -31,6 +31,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Install the base tools
         run: |
           apt-get update -qq
