@@ -218,6 +218,10 @@ impl Environment for SimEnvironment {
         self.has_steady_clocks.then(|| self.cluster.world.now())
     }
 
+    fn sleep(&self, span: Span) -> Pending<'_, ()> {
+        Box::pin(self.cluster.world.sleep(span))
+    }
+
     fn request_class(&self, number: u8) -> Option<Keeping> {
         let class = self.classes[usize::from(number).checked_rem(self.classes.len())?];
         self.cluster.requested_classes.record_elsewhere(class, self.cluster.world.now());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::client::{ClientRequest, ClientResult};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, Keeping};
-use cairn_core::time::{Time, UnixNs};
+use cairn_core::time::{Span, Time, UnixNs};
 use serde::{Deserialize, Serialize};
 
 use super::Attempt;
@@ -37,6 +37,8 @@ pub trait Environment: Send + Sync {
 
     /// Returns the time, if the masters' clocks have kept pace with it.
     fn now(&self) -> Option<Time>;
+
+    fn sleep(&self, span: Span) -> Pending<'_, ()>;
 
     /// Returns a storage class that the cluster can satisfy, and that the workload is about to request.
     fn request_class(&self, number: u8) -> Option<Keeping>;

@@ -6,6 +6,7 @@ use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{ExclusiveWriter, FileId, HandleId};
 use cairn_core::message::{FileStatus, MasterReply, MasterRequest, StreamOpening};
+use cairn_core::time::Span;
 
 use super::library::creation_mode;
 use super::{Checked, Library, Workspace, violation};
@@ -16,6 +17,9 @@ use crate::file_system::model::rights::SET_ID;
 use crate::file_system::{Attempt, Call, Interface};
 use crate::operation::Outcome;
 use crate::perform::{RequestResult, master, status, unexpected};
+
+/// Some streams idle for this long, as logs do, so that faults find their leases held.
+const IDLE_TIME: Span = Span::from_ms(500);
 
 /// An open stream. The model has its file up to `known_length`.
 struct Writer<'a> {
@@ -171,6 +175,9 @@ impl Workspace {
                 return self.settle_stream(writer, error).await;
             }
             self.record_pending(&mut writer);
+            if writer.attempt.variant.is_multiple_of(7) {
+                self.environment.sleep(IDLE_TIME).await;
+            }
             self.check_exclusion(&writer).await?;
             self.run_meanwhile_to_known_state(&others).await?;
         }

@@ -16,7 +16,7 @@ use anyhow::Result;
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::ClientError;
 use cairn_core::message::{Keeping, MasterRequest, StorageClass};
-use cairn_core::time::Time;
+use cairn_core::time::{Span, Time};
 use runtime_real::client::Cluster;
 use workload::file_system::environment::{Environment, Failure, NativeCall, NativeReply, Pending, Skip};
 use workload::file_system::generate::{Settings, Topic, steps};
@@ -117,6 +117,10 @@ impl Environment for RealEnvironment {
     fn now(&self) -> Option<Time> {
         // Faults pause the masters.
         None
+    }
+
+    fn sleep(&self, span: Span) -> Pending<'_, ()> {
+        Box::pin(tokio::time::sleep(std::time::Duration::from_millis(span.as_ms())))
     }
 
     fn request_class(&self, number: u8) -> Option<Keeping> {
