@@ -119,7 +119,7 @@ fn every_s3_operation_responds_as_documented() {
     cluster.cairn(&["admin", "s3-public", "public"]).ok();
     let owner = client_for("own", Some(&ann));
     let rows = rows();
-    assert_eq!(rows.len(), 112);
+    assert_eq!(rows.len(), 120);
     for row in &rows {
         let name = row.name;
         let expected = &*row.expected;
