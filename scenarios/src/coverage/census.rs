@@ -48,6 +48,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ),
     ("request.Invite", ALREADY_JOINED),
     ("request.Join", ALREADY_JOINED),
+    ("request.ListFeeds", "few runs let a cursor expire; the default sweep sends it"),
     ("request.ListMembers", ALREADY_JOINED),
     ("request.MergeHoles", ONLY_OLD_HOLES),
     (
