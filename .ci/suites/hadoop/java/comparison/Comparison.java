@@ -7,6 +7,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
@@ -55,6 +56,11 @@ public final class Comparison {
     boolean hasPassed = tally.print();
     if (hasPassed) {
       try (FileSystem fs = Side.as(Side.SUPERUSER, () -> FileSystem.newInstance(hdfs.toUri(), conf))) {
+        for (FileStatus round : fs.listStatus(hdfs)) {
+          for (FileStatus snapshot : fs.listStatus(new Path(round.getPath(), ".snapshot"))) {
+            fs.deleteSnapshot(round.getPath(), snapshot.getPath().getName());
+          }
+        }
         fs.delete(hdfs, true);
       }
     }
