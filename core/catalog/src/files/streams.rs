@@ -138,6 +138,7 @@ impl Catalog {
     }
 
     pub(crate) fn grant_lease(&mut self, file: FileId, lease: Lease) {
+        self.leases.remove(file);
         self.leases.by_file.insert(file, lease);
         self.leases.by_holder.insert((lease.holder, file));
     }
