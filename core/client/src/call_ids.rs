@@ -1,4 +1,4 @@
-//! Divides the call ids among those who call the client, so that each reply reaches its caller.
+//! Gives each caller of the client its own range of call ids, so that each reply reaches its caller.
 //!
 //! The program numbers its calls from zero. The simulator renumbers the calls of a mount's delegations, so it
 //! cannot see an overlap with their range.
