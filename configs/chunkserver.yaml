@@ -14,6 +14,16 @@
 # as missing, instead of getting a new volume in its mount point. The chunkserver refuses to start only if all volumes are missing.
 #require_formatted: false
 
+# File with the key that encrypts new data directories with fscrypt: the output of `openssl rand -hex 64`. See docs/guides/encryption.md.
+# Further lines can hold older keys, which only unlock.
+#encryption_key_file: ""
+
+# A program, and its arguments, that prints the key instead, such as [sh, -c, "clevis decrypt < /etc/cairn/key.jwe"].
+#encryption_key_command: []
+
+# Declares that the disks are encrypted with AES-256 in a way that cannot be detected, as on cloud disks or ZFS.
+#encryption_declared: false
+
 # Address for chunk reads and writes. Port 0 selects a free port.
 #listen: 127.0.0.1:7410
 

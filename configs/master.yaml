@@ -9,6 +9,16 @@
 # after a reboot, the master creates a new cluster in the empty mount point.
 #require_formatted: false
 
+# File with the key that encrypts a new data directory with fscrypt: the output of `openssl rand -hex 64`. See docs/guides/encryption.md.
+# Further lines can hold older keys, which only unlock.
+#encryption_key_file: ""
+
+# A program, and its arguments, that prints the key instead, such as [sh, -c, "clevis decrypt < /etc/cairn/key.jwe"].
+#encryption_key_command: []
+
+# Declares that the disks are encrypted with AES-256 in a way that cannot be detected, as on cloud disks or ZFS.
+#encryption_declared: false
+
 # Addresses of all masters, for high availability, such as ["m1.example:7400", "m2.example:7400", "m3.example:7400"].
 # Use the same list for chunkservers and clients. If the list names another master, this master fills an empty or damaged
 # directory from its peers instead of creating a cluster. To create the cluster, start the first master once with `--new-cluster`.
@@ -35,6 +45,9 @@
 
 # How chunk data travels in a secure cluster: `tls`, or `plain` (unencrypted) for a trusted network.
 #data_plane: tls
+
+# Refuse masters and chunkservers whose directories are not encrypted at rest. Needs `secure`, and the same value on all masters.
+#require_encryption: false
 
 # Allow ports without authentication on addresses other than loopback: `http_listen`, and `listen` of an insecure cluster.
 # Any client that can reach the gRPC port of an insecure cluster has full access to all files.

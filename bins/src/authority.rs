@@ -12,7 +12,9 @@ use cairn_trust::{Authority, Invitation, RootInvitation, random_secret};
 use runtime_real::client::membership;
 use runtime_real::config::{MasterOptions, check_address, is_any, is_loopback};
 use runtime_real::daemon::{CA_FILE, ROOT_INVITATION};
+use runtime_real::encryption::{Encryption, IfBlank};
 
+use crate::encryption;
 use crate::inspect::print_notice;
 
 /// Maximum length of an invitation read from standard input, in bytes.
@@ -59,6 +61,17 @@ pub(crate) fn secure(out: &mut impl Write, options: &MasterOptions, args: &Secur
     if !directory.is_dir() {
         let text = format!(
             "{} is not a directory; specify the master's with --data or --config",
+            directory.display()
+        );
+        return Err(usage(text));
+    }
+    let packaged = packaged_options(options);
+    let settings = packaged.as_ref().unwrap_or(options);
+    // The certificate authority is a new directory's first file.
+    let state = encryption::unlock(settings, directory, IfBlank::Encrypt)?;
+    if settings.require_encryption && !state.is_some_and(Encryption::is_encrypted) {
+        let text = format!(
+            "`require_encryption` is set, but {} is not encrypted; configure a key",
             directory.display()
         );
         return Err(usage(text));

@@ -13,13 +13,14 @@ use runtime_real::config::{
     ChunkserverOptions, CommonOptions, ConfigError, LogFormat, MasterOptions, RecordOptions,
 };
 use runtime_real::daemon::{ChunkserverDaemon, Handle, IDENTITY, MasterDaemon, StartError};
+use runtime_real::encryption::{EncryptionSettings, inspect};
 use rustix::fs::Mode;
 
 use crate::authority::read_invitation;
-use crate::compactor;
 use crate::log::Log;
-use crate::process::{exit_with_parent, shutdown_signal, write_ports};
+use crate::process::{exit_with_parent, restart_process, shutdown_signal, write_ports};
 use crate::settings::Settings;
+use crate::{compactor, encryption};
 
 /// Flags common to both daemons.
 #[derive(Debug, Default, PartialEq, Args)]
@@ -33,6 +34,9 @@ struct CommonArgs {
     /// Refuse an empty data directory instead of formatting it, in case its disk is not mounted.
     #[arg(long)]
     require_formatted: bool,
+    /// File with the key that encrypts new data directories, and unlocks existing ones.
+    #[arg(long, value_name = "FILE")]
+    encryption_key_file: Option<PathBuf>,
     /// Address for `/health` and `/metrics`; empty to disable.
     #[arg(long, value_name = "ADDR")]
     http_listen: Option<String>,
@@ -131,6 +135,9 @@ pub struct MasterArgs {
     /// Stop recording when these files together reach SIZE [default: 4GiB].
     #[arg(long, value_name = "SIZE", requires = "record")]
     record_limit: Option<ByteSize>,
+    /// Allow an encrypted master to record to a directory that is not encrypted.
+    #[arg(long, requires = "record")]
+    record_unencrypted: bool,
     #[command(flatten)]
     common: CommonArgs,
 }
@@ -140,6 +147,7 @@ impl MasterArgs {
     pub(crate) fn options(&self) -> Result<MasterOptions> {
         let mut options = load(self.common.config.as_deref(), MasterOptions::load)?;
         override_with(&mut options.data, self.data.clone());
+        override_with(&mut options.encryption_key_file, self.common.encryption_key_file.clone());
         override_with(&mut options.listen, self.listen.clone());
         override_with(&mut options.advertise, self.advertise.clone());
         override_with(&mut options.masters, Some(self.masters.clone()).filter(|masters| !masters.is_empty()));
@@ -185,6 +193,7 @@ impl ChunkserverArgs {
     fn options(&self) -> Result<ChunkserverOptions> {
         let mut options = load(self.common.config.as_deref(), ChunkserverOptions::load)?;
         override_with(&mut options.data, Some(self.data.clone()).filter(|data| !data.is_empty()));
+        override_with(&mut options.encryption_key_file, self.common.encryption_key_file.clone());
         override_with(&mut options.listen, self.listen.clone());
         override_with(&mut options.masters, Some(self.master.clone()).filter(|masters| !masters.is_empty()));
         override_with(&mut options.rack, self.rack.clone());
@@ -225,11 +234,19 @@ pub fn run_master(args: MasterArgs) -> Result<()> {
     };
     let (settings, options) = load_options()?;
     let log = args.common.init_process(&settings)?;
+    if let Some(record) = options.record.as_ref().filter(|_| !args.record_unencrypted) {
+        // A new directory is encrypted only when the master starts.
+        let has_key = EncryptionSettings::of_master(&options).map_err(usage)?.source.is_some();
+        let options =
+            MasterOptions { encryption_declared: options.encryption_declared || has_key, ..options.clone() };
+        encryption::check_copy(&options, &options.data, &record.file, "--record-unencrypted")
+            .map_err(usage)?;
+    }
     if args.common.check {
         return check(MasterDaemon::check(&options));
     }
     let reload = || settings.reload(&log, load_options().map(|(settings, _)| settings));
-    serve(start_master(options), args.common.ports_file.as_deref(), reload)
+    serve(start_master(options), args.common.ports_file.as_deref(), reload).map(drop)
 }
 
 /// Runs a chunkserver until SIGINT or SIGTERM.
@@ -249,7 +266,16 @@ pub fn run_chunkserver(args: ChunkserverArgs) -> Result<()> {
     }
     check_listen_addresses(&options).map_err(usage)?;
     let reload = || settings.reload(&log, load_options().map(|(settings, _)| settings));
-    serve(async move { ChunkserverDaemon::start(options).await }, args.common.ports_file.as_deref(), reload)
+    let start = async move { ChunkserverDaemon::start(options).await };
+    match serve(start, args.common.ports_file.as_deref(), reload)? {
+        Stop::Signal => Ok(()),
+        // A volume that was locked at the start has its key now.
+        Stop::Unasked => {
+            tracing::warn!("restarting to use a volume that has been unlocked");
+            drop(log);
+            Err(restart_process())
+        }
+    }
 }
 
 /// Validates a chunkserver's configuration, without opening data or binding ports.
@@ -261,7 +287,9 @@ pub async fn check_chunkserver(options: &ChunkserverOptions) -> Result<(), Start
 /// Checks that non-loopback listen addresses are allowed, which depends on whether the chunkserver has joined
 /// a secure cluster.
 fn check_listen_addresses(options: &ChunkserverOptions) -> Result<(), ConfigError> {
-    let has_joined = options.data.iter().any(|volume| volume.join(IDENTITY).exists());
+    // A locked volume hides its identity. The daemon checks its address again when it binds it.
+    let is_locked = |volume: &Path| inspect(volume).is_ok_and(|state| state.locked);
+    let has_joined = options.data.iter().any(|volume| volume.join(IDENTITY).exists() || is_locked(volume));
     options.check_reach(has_joined || options.invitation.is_some())
 }
 
@@ -299,38 +327,43 @@ fn override_with<T>(option: &mut T, value: Option<T>) {
     }
 }
 
-/// Runs a daemon. `again` reloads its configuration on SIGHUP.
+/// Why a daemon has stopped without a failure.
+enum Stop {
+    Signal,
+    Unasked,
+}
+
+/// Runs a daemon. SIGHUP calls `reload`, and makes the daemon check its key.
 fn serve(
     start: impl Future<Output = Result<Handle, StartError>>,
     ports_file: Option<&Path>,
     reload: impl Fn(),
-) -> Result<()> {
+) -> Result<Stop> {
     // User data must stay private, whatever the mode of the data directory.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         let handle = start.await.map_err(usage)?;
-        let signal = shutdown_signal(reload)?;
+        let signal = shutdown_signal(|| {
+            reload();
+            handle.check_key();
+        })?;
         if let Some(file) = ports_file {
             write_ports(handle.address(), handle.http_address(), file)?;
         }
-        until_signal(handle, signal).await
+        tokio::select! {
+            biased;
+            // Problems on disk, such as a damaged log or another cluster's directory, need an operator: exit
+            // with code 2.
+            (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(Stop::Unasked) },
+            () = signal => {}
+        }
+        if !handle.shutdown().await {
+            return Err(Exit::Failed.because("graceful shutdown timed out; no acknowledged data is lost"));
+        }
+        Ok(Stop::Signal)
     });
     // A blocking task may be waiting for a disk that hangs.
     runtime.shutdown_background();
     result
-}
-
-async fn until_signal(handle: Handle, signal: impl Future<Output = ()>) -> Result<()> {
-    tokio::select! {
-        biased;
-        // Problems on disk, such as a damaged log or another cluster's directory, need an operator: exit with
-        // code 2.
-        (reason, failed) = handle.halted() => return if failed { Err(usage(reason)) } else { Ok(()) },
-        () = signal => {}
-    }
-    if !handle.shutdown().await {
-        return Err(Exit::Failed.because("graceful shutdown timed out; no acknowledged data is lost"));
-    }
-    Ok(())
 }

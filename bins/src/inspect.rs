@@ -54,6 +54,7 @@ pub(crate) fn numbered_files(
 }
 
 pub(crate) fn read_cluster_id(dir: &Path) -> Result<ClusterId> {
+    crate::encryption::check_unlocked(dir)?;
     let path = dir.join(IDENTITY_FILE);
     let bytes = std::fs::read(&path)
         .map_err(|error| usage(format!("{}: {error}; specify the directory of a master", path.display())))?;

@@ -5,6 +5,7 @@ mod authority;
 mod backup;
 mod compactor;
 mod daemon;
+mod encryption;
 mod gateway;
 mod inspect;
 mod log;

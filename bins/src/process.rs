@@ -1,6 +1,7 @@
 //! Process management shared by all daemons: signals, the ports file, and exiting with the parent.
 
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -45,4 +46,12 @@ pub(crate) fn shutdown_signal(mut on_hangup: impl FnMut()) -> std::io::Result<im
         };
         tracing::info!("{name}: shutting down gracefully");
     })
+}
+
+/// Replaces this process with a new instance of the same command. Returns only if that fails.
+pub(crate) fn restart_process() -> anyhow::Error {
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
+    let error = std::process::Command::new(&program).args(arguments).exec();
+    anyhow::Error::new(error).context(format!("restarting {}", program.display()))
 }

@@ -4451,6 +4451,9 @@ pub struct ClusterStatus {
     /// The feature level of the log.
     #[prost(uint32, optional, tag = "222")]
     pub feature_level: ::core::option::Option<u32>,
+    /// The masters refuse directories that are not encrypted at rest.
+    #[prost(bool, tag = "280")]
+    pub requires_encryption: bool,
 }
 /// An open chunk that waits for its chunkservers or for `RecoverLog`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4503,6 +4506,24 @@ pub struct MasterStatus {
     /// Its disk does not complete operations.
     #[prost(bool, tag = "8")]
     pub hung: bool,
+    /// Absent if the leader does not know it.
+    #[prost(message, optional, tag = "9")]
+    pub encryption: ::core::option::Option<Encryption>,
+}
+/// How a data directory is encrypted at rest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Encryption {
+    #[prost(enumeration = "EncryptionKind", tag = "1")]
+    pub kind: i32,
+    /// The 16-byte identifier of its fscrypt key.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub key: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    /// The kernel lacks that key.
+    #[prost(bool, tag = "3")]
+    pub locked: bool,
+    /// The daemon's key file or command does not supply that key.
+    #[prost(bool, tag = "4")]
+    pub key_lost: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServerStatus {
@@ -4569,7 +4590,7 @@ pub struct Traffic {
     #[prost(uint64, tag = "3")]
     pub copied_bytes: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeStatus {
     #[prost(fixed64, tag = "1")]
     pub volume: u64,
@@ -4588,6 +4609,15 @@ pub struct VolumeStatus {
     /// The condition is VOLUME_CONDITION_HUNG, and `condition` has VOLUME_CONDITION_FAILED.
     #[prost(bool, tag = "8")]
     pub hung: bool,
+    /// The condition is VOLUME_CONDITION_LOCKED, and `condition` has VOLUME_CONDITION_MISSING.
+    #[prost(bool, tag = "9")]
+    pub locked: bool,
+    /// Absent if the chunkserver does not know or report it.
+    #[prost(message, optional, tag = "10")]
+    pub encryption: ::core::option::Option<Encryption>,
+    /// By how much the replicas are larger than all that the file system stores.
+    #[prost(uint64, tag = "11")]
+    pub compression_saved_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Findings {
@@ -6110,6 +6140,44 @@ impl Chore {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum EncryptionKind {
+    Unspecified = 0,
+    None = 1,
+    Memory = 2,
+    Declared = 3,
+    DmCrypt = 4,
+    Fscrypt = 5,
+}
+impl EncryptionKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ENCRYPTION_KIND_UNSPECIFIED",
+            Self::None => "ENCRYPTION_KIND_NONE",
+            Self::Memory => "ENCRYPTION_KIND_MEMORY",
+            Self::Declared => "ENCRYPTION_KIND_DECLARED",
+            Self::DmCrypt => "ENCRYPTION_KIND_DM_CRYPT",
+            Self::Fscrypt => "ENCRYPTION_KIND_FSCRYPT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENCRYPTION_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "ENCRYPTION_KIND_NONE" => Some(Self::None),
+            "ENCRYPTION_KIND_MEMORY" => Some(Self::Memory),
+            "ENCRYPTION_KIND_DECLARED" => Some(Self::Declared),
+            "ENCRYPTION_KIND_DM_CRYPT" => Some(Self::DmCrypt),
+            "ENCRYPTION_KIND_FSCRYPT" => Some(Self::Fscrypt),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum Medium {
     Unspecified = 0,
     Ram = 1,
@@ -6153,6 +6221,8 @@ pub enum VolumeCondition {
     Failed = 7,
     /// Never sent, because earlier releases reject it: see `VolumeStatus.hung`.
     Hung = 8,
+    /// Never sent either: see `VolumeStatus.locked`.
+    Locked = 9,
 }
 impl VolumeCondition {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -6170,6 +6240,7 @@ impl VolumeCondition {
             Self::Missing => "VOLUME_CONDITION_MISSING",
             Self::Failed => "VOLUME_CONDITION_FAILED",
             Self::Hung => "VOLUME_CONDITION_HUNG",
+            Self::Locked => "VOLUME_CONDITION_LOCKED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6184,6 +6255,7 @@ impl VolumeCondition {
             "VOLUME_CONDITION_MISSING" => Some(Self::Missing),
             "VOLUME_CONDITION_FAILED" => Some(Self::Failed),
             "VOLUME_CONDITION_HUNG" => Some(Self::Hung),
+            "VOLUME_CONDITION_LOCKED" => Some(Self::Locked),
             _ => None,
         }
     }

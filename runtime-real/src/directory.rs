@@ -12,9 +12,10 @@ use std::sync::atomic::AtomicBool;
 
 use cairn_core::disk::DiskError;
 use cairn_core::master::checkpoint;
-use cairn_core::message::Medium;
+use cairn_core::message::{KeyId, Medium};
 
 use crate::daemon::StartError;
+use crate::encryption::fscrypt;
 use crate::held::HeldFiles;
 
 /// The kind of daemon that a directory belongs to.
@@ -67,6 +68,11 @@ fn is_installing(path: &Path, kind: Kind) -> bool {
     kind == Kind::Master && std::fs::read_dir(path).is_ok_and(|entries| entries.flatten().any(is_received))
 }
 
+/// Returns whether a daemon of this kind has used a directory.
+pub(crate) fn has_data(path: &Path, kind: Kind) -> bool {
+    path.join(kind.identity()).exists() || is_installing(path, kind)
+}
+
 /// Rejects a directory of the other kind of daemon, or one that contains unrelated files.
 fn check_kind(path: &Path, kind: Kind) -> Result<(), String> {
     let mut foreign_entry = None;
@@ -105,6 +111,8 @@ pub(crate) struct DataDir {
     path: PathBuf,
     kind: Kind,
     opened: File,
+    /// The identifier of its fscrypt key.
+    key: Option<KeyId>,
     /// Whether its disk does not complete operations, so that a shutdown must not wait for it.
     pub(crate) is_hung: AtomicBool,
     held: Arc<HeldFiles>,
@@ -118,10 +126,12 @@ impl DataDir {
 
     /// Opens a directory without locking it.
     pub(crate) fn open(path: &Path, kind: Kind) -> io::Result<DataDir> {
+        let opened = File::open(path)?;
         Ok(DataDir {
             path: path.to_owned(),
             kind,
-            opened: File::open(path)?,
+            key: fscrypt::policy(opened.as_fd()).and_then(|policy| policy.key),
+            opened,
             is_hung: false.into(),
             held: Arc::default(),
         })
@@ -134,6 +144,7 @@ impl DataDir {
         Ok(DataDir {
             path: self.path.clone(),
             kind: self.kind,
+            key: self.key,
             opened,
             is_hung: false.into(),
             held: self.held.clone(),
@@ -142,6 +153,15 @@ impl DataDir {
 
     pub(crate) fn kind(&self) -> Kind {
         self.kind
+    }
+
+    pub(crate) fn key(&self) -> Option<KeyId> {
+        self.key
+    }
+
+    /// Whether the directory is encrypted, and the kernel lacks its key.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.key.is_some_and(|key| fscrypt::has_key(self.fd(), key).is_ok_and(|has_key| !has_key))
     }
 
     /// Returns the files that are put back if they are removed.
@@ -203,6 +223,18 @@ impl DataDir {
 
 /// The `statfs` types of tmpfs and ramfs.
 const RAM_FILE_SYSTEM_TYPES: [i64; 2] = [0x0102_1994, 0x8584_58f6];
+pub(crate) const BTRFS: i64 = 0x9123_683e;
+pub(crate) const ZFS: i64 = 0x2fc1_2fc1;
+
+/// Returns the `statfs` type of a file's file system.
+pub(crate) fn file_system_type(file: BorrowedFd<'_>) -> Option<i64> {
+    Some(rustix::fs::fstatfs(file).ok()?.f_type as i64)
+}
+
+/// Returns whether a file is on a file system without a device.
+pub(crate) fn is_in_memory(file: BorrowedFd<'_>) -> bool {
+    file_system_type(file).is_some_and(|kind| RAM_FILE_SYSTEM_TYPES.contains(&kind))
+}
 
 /// Detects the storage medium of a directory, if the system reports it.
 pub(crate) fn medium(path: &Path) -> Option<Medium> {

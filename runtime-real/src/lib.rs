@@ -2,6 +2,7 @@
 //!
 //! - [`daemon`]: run a master or a chunkserver inside this process.
 //! - [`config`]: their settings, from YAML.
+//! - [`encryption`]: encrypt and unlock their directories.
 //! - [`flight_recorder`]: record and replay a master's inputs.
 //! - [`status`]: cluster status as text, as JSON, as recent history and as a web page.
 //! - [`client`]: read and write a cluster from Rust. This re-exports `cairn-client`, which pure clients
@@ -11,6 +12,7 @@
 
 pub mod audit;
 pub mod daemon;
+pub mod encryption;
 pub mod flight_recorder;
 pub mod log;
 pub mod status;

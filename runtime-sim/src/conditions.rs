@@ -148,6 +148,7 @@ pub(crate) fn describe_disk_faults(faults: &DiskFaults, normal: &DiskFaults) -> 
             phrases.push(format!("{label} hang"));
         }
     }
+    phrases.extend(faults.locked.then(|| "locked".to_owned()));
     phrases.extend(faults.stuck_file.map(|name| format!("syncs of {name} hang")));
     phrases.extend(
         faults.unsynced_suffix.map(|suffix| format!("the first sync of a name that ends in {suffix} fails")),

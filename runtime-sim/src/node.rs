@@ -11,7 +11,7 @@ use cairn_core::chunkserver::ChunkserverSetup;
 use cairn_core::config::ChunkserverConfig;
 use cairn_core::disk::{DiskRequest, DiskResult};
 use cairn_core::id::{Address, BootId, CallId, OpId, Peer, ProcessId};
-use cairn_core::message::{Medium, Message};
+use cairn_core::message::{Encryption, Medium, Message};
 use cairn_core::rng::Rng;
 use cairn_core::time::{Span, Time, UnixMs, WallClock};
 
@@ -62,6 +62,10 @@ pub struct ProcessParams {
     pub joins: bool,
     /// The medium of each volume.
     pub media: Vec<Option<Medium>>,
+    /// The encryption that the node reports for its volumes.
+    pub encryption: Option<Encryption>,
+    /// Whether a master of a secure cluster refuses plain disks.
+    pub requires_encryption: bool,
     /// A chunkserver's rack, if an operator has changed it since the first start.
     pub rack: Option<String>,
 }
@@ -86,6 +90,7 @@ impl ProcessParams {
             volumes,
             paths: Vec::new(),
             media: self.media.clone(),
+            encryption: vec![self.encryption; usize::from(volumes)],
             certified: None,
             closed: false,
         }
@@ -196,6 +201,8 @@ pub(crate) struct Node {
     pub(crate) rack: Option<String>,
     /// See [`ProcessParams::joins`].
     pub(crate) joins: bool,
+    pub(crate) encryption: Option<Encryption>,
+    pub(crate) requires_encryption: bool,
     /// The last requested wake-up, by the node's clock and in true time.
     pub(crate) wake: Option<(Option<Time>, Option<Time>)>,
     /// The sequence number of the latest timer; `timer_at` is its time.
@@ -243,6 +250,8 @@ impl Node {
             accepts_backup: self.accepts_backup,
             joins: self.joins,
             media,
+            encryption: self.encryption,
+            requires_encryption: self.requires_encryption,
             rack: self.rack.clone(),
         }
     }

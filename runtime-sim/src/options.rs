@@ -43,6 +43,8 @@ pub struct Options {
     pub media: BTreeMap<(String, u16), Medium>,
     /// Enables access tokens for chunks. Without it, there is no access control.
     pub members: Option<TokenOptions>,
+    /// Whether volumes are encrypted with fscrypt, except those of [`crate::World::set_encryption`].
+    pub encrypted: bool,
     /// The state machines' limits that this run lowers, by name.
     pub lowered_limits: BTreeMap<String, u64>,
     /// A run that takes more simulated time fails.
@@ -66,6 +68,7 @@ impl Default for Options {
             clock_drift_ppm_max: 200,
             media: BTreeMap::new(),
             members: None,
+            encrypted: false,
             lowered_limits: small_limits(),
             simulated_limit: Span::from_ms(3_600_000),
             inputs_limit: u64::MAX,
@@ -80,6 +83,8 @@ impl Default for Options {
 pub struct TokenOptions {
     /// Whether tokens must travel encrypted. A peer that presents one to a chunkserver is then authenticated.
     pub private: bool,
+    /// Whether masters refuse plain disks.
+    pub requires_encryption: bool,
 }
 
 /// How much of a run is recorded.
@@ -153,6 +158,8 @@ pub struct DiskFaults {
     pub stuck_lists: bool,
     /// Every operation hangs while this is set, and takes effect only afterwards.
     pub hung: bool,
+    /// The key of an encrypted volume is missing, so every operation fails without effect.
+    pub locked: bool,
     /// The file system's size.
     pub capacity_bytes: u64,
 }
@@ -187,6 +194,7 @@ impl Default for DiskFaults {
             unsynced_suffix: None,
             stuck_lists: false,
             hung: false,
+            locked: false,
             capacity_bytes: 64 << 30,
         }
     }

@@ -109,7 +109,11 @@ pub fn options(shape: &Shape) -> Options {
         events_limit: EVENTS_MAX,
         trace_limit: MAX_TRACE_BYTES,
         media: media(shape),
-        members: shape.members.map(|members| TokenOptions { private: members.private }),
+        members: shape.members.map(|members| TokenOptions {
+            private: members.private,
+            requires_encryption: members.requires_encryption,
+        }),
+        encrypted: shape.encrypted,
         lowered_limits: shape.limits.clone(),
         ..Options::default()
     }

@@ -9,12 +9,13 @@ use super::ChunkserverSetup;
 use super::event::Event;
 use super::out::Outbox;
 use cairn_core_types::disk::DiskError;
+use cairn_core_types::disk_lock::DiskLocks;
 use cairn_core_types::erasure::GfKernel;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ClusterId, Peer, ServerId, SessionId};
 use cairn_core_types::invariant::Violation;
 use cairn_core_types::machine::Level;
-use cairn_core_types::message::{AppendMessage, FromServer, Medium, Traffic};
+use cairn_core_types::message::{AppendMessage, Encryption, FromServer, Medium, Traffic};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::time::Time;
 
@@ -38,6 +39,8 @@ pub(super) struct Context {
     pub(super) now: Time,
     /// Whether a shutdown was requested.
     pub(super) stopping: bool,
+    /// Whether the chunkserver is stopping unasked, so that its host starts it again.
+    pub(super) restarts: bool,
     pub(super) out: Outbox,
     /// 0 until the volumes' identities are read.
     pub(super) server: ServerId,
@@ -58,13 +61,16 @@ impl Context {
         // The seed may be the same after a restart, so mix in the process id to avoid generating the same ids
         // again.
         let rng = Rng::stream(setup.seed ^ setup.process.0.rotate_left(17), "chunkserver");
+        let mut out = Outbox::default();
+        out.locks = DiskLocks::new(&setup.encryption);
         Context {
             setup,
             rng,
             gf_kernel: GfKernel::PLAIN,
             now: Time::ZERO,
             stopping: false,
-            out: Outbox::default(),
+            restarts: false,
+            out,
             server: ServerId::NONE,
             cluster: ClusterId::NONE,
             counters: Counters::default(),
@@ -148,6 +154,11 @@ impl Context {
         self.out.send(to, AppendMessage::Failed { chunk, version, server, error });
     }
 
+    /// Returns the encryption of a volume, if it is known.
+    pub(super) fn encryption(&self, index: u16) -> Option<Encryption> {
+        self.setup.encryption.get(usize::from(index)).copied().flatten()
+    }
+
     /// Returns whether a volume is backed by RAM.
     pub(super) fn is_memory(&self, index: u16) -> bool {
         self.setup.media.get(usize::from(index)) == Some(&Some(Medium::Ram))
@@ -168,6 +179,7 @@ impl Hash for Context {
             gf_kernel: _,
             now,
             stopping,
+            restarts: _,
             out,
             server,
             cluster,

@@ -4,6 +4,9 @@
 //! progress: the journal and the jobs keep waiting, and handle each late result as they would a prompt one.
 //! The chunkserver only starts no new work on the volume, releases what waits for it, and omits its replicas
 //! from block reports, so that the master repairs them.
+//!
+//! A volume without its encryption key is treated in the same way, from the first operation that finds it
+//! locked. `cairn_core_types::disk_lock` holds its operations back.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,7 +20,8 @@ use cairn_core_types::disk::DiskError;
 use cairn_core_types::disk_watch::MIN_STARTUP_TIMEOUT;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::ChunkId;
-use cairn_core_types::machine::Level;
+use cairn_core_types::machine::{Effect, Level};
+use cairn_core_types::message::VolumeCondition;
 use cairn_core_types::reached;
 
 impl Chunkserver {
@@ -25,9 +29,14 @@ impl Chunkserver {
     pub(super) fn watch_disks(&mut self) {
         self.cx.out.watch.tick();
         let timeout = ms(self.cx.setup.config.disk_timeout_ms);
+        for (op, request) in self.cx.out.locks.take_due() {
+            self.cx.out.push(Effect::Disk { op, request });
+        }
         for index in 0..self.cx.setup.volumes {
             let is_hung = self.store.volumes[index].is_hung();
-            if self.cx.out.watch.has_caught_up(index) {
+            if self.cx.out.locks.is_locked(index) {
+                self.stop_waiting_for_key(index);
+            } else if self.cx.out.watch.has_caught_up(index) {
                 let is_removing = self.store.volumes[index].remove_leftovers(&mut self.cx);
                 if is_hung && !is_removing {
                     self.on_volume_responding(index);
@@ -41,9 +50,21 @@ impl Chunkserver {
         }
     }
 
+    pub(super) fn on_volume_locked(&mut self, index: u16) {
+        if !self.store.volumes[index].is_hung() {
+            reached!("chunkserver.volume_locked");
+            self.take_out_of_service(index);
+        }
+    }
+
     fn on_volume_hung(&mut self, index: u16) {
         reached!("chunkserver.volume_hung");
+        self.take_out_of_service(index);
+    }
+
+    fn take_out_of_service(&mut self, index: u16) {
         self.store.volumes[index].set_hung(true);
+        self.cx.out.locks.copy_payloads(index);
         let description = self.describe_hang(index);
         self.cx.out.note(Level::Alarm, description);
         let is_on_volume =
@@ -68,6 +89,14 @@ impl Chunkserver {
     fn on_volume_responding(&mut self, index: u16) {
         reached!("chunkserver.volume_responds");
         self.store.volumes[index].set_hung(false);
+        if self.store.condition(&self.cx, index) == VolumeCondition::Locked {
+            // The volumes recover together, because they may hold replicas of the same chunk.
+            reached!("recovery.restarts_with_key");
+            let text = format!("{} is unlocked; restarting to use it", self.volume_name(index));
+            self.cx.out.note(Level::Warn, text);
+            self.cx.restarts |= !self.cx.stopping;
+            return self.on_shutdown();
+        }
         let outcome = if self.store.volumes.failures().any(|(failed, _)| failed == index) {
             "; restart the chunkserver to use it"
         } else {
@@ -88,6 +117,17 @@ impl Chunkserver {
         }
     }
 
+    /// Gives up a volume that is locked at startup, if another one can say which server this is.
+    fn stop_waiting_for_key(&mut self, index: u16) {
+        let may_serve = |other: u16| {
+            let volume = &self.store.volumes[other];
+            volume.serves_reads() || self.recoveries.has_read_identity(other) && !volume.is_hung()
+        };
+        if self.store.volumes[index].is_starting() && (0..self.cx.setup.volumes).any(may_serve) {
+            self.abandon_recovery(index, &DiskError::Locked);
+        }
+    }
+
     /// Sends the volumes' conditions to the master at once, and then a block report.
     fn report_volumes(&mut self) {
         if self.cx.session_id().is_some() {
@@ -98,6 +138,14 @@ impl Chunkserver {
     }
 
     pub(super) fn describe_hang(&self, index: u16) -> String {
+        if self.cx.out.locks.is_locked(index) {
+            return format!(
+                "{} is locked: the kernel lacks its key ({}). Its data is intact, and it is out of service \
+                until the key returns",
+                self.volume_name(index),
+                self.cx.encryption(index).unwrap_or_default()
+            );
+        }
         format!(
             "{} hangs: a disk operation has not completed for {} s. The volume is out of service until it \
             responds; check the disk and the kernel's log",

@@ -167,6 +167,11 @@ impl Chunkserver {
         self.store.volumes[index].is_hung()
     }
 
+    /// Returns whether the chunkserver has stopped unasked, and is to be started again.
+    pub fn wants_restart(&self) -> bool {
+        self.cx.restarts
+    }
+
     /// Returns the number of journals found damaged at startup.
     pub fn damaged_journals(&self) -> u64 {
         self.cx.counters.damaged_journals

@@ -76,7 +76,7 @@ use self::store::Store;
 use cairn_core_types::config::ChunkserverConfig;
 use cairn_core_types::erasure::GfKernel;
 use cairn_core_types::id::{Address, BootId, ProcessId, ServerId};
-use cairn_core_types::message::Medium;
+use cairn_core_types::message::{Encryption, Medium};
 use cairn_core_types::stats::Metrics;
 use cairn_core_types::time::Time;
 
@@ -101,6 +101,8 @@ pub struct ChunkserverSetup {
     pub paths: Vec<String>,
     /// The storage medium of each data directory, if known.
     pub media: Vec<Option<Medium>>,
+    /// The encryption of each data directory, if known.
+    pub encryption: Vec<Option<Encryption>>,
     /// The server id in this server's certificate. Blank volumes are formatted with it.
     pub certified: Option<ServerId>,
     /// Require access tokens even if the master does not.
@@ -118,6 +120,12 @@ pub enum ChunkserverCall {
     RewriteJournal {
         /// The index of the data directory.
         volume: u16,
+    },
+    /// The state of a volume's key has changed. No reply.
+    Encryption {
+        /// The index of the data directory.
+        volume: u16,
+        state: Encryption,
     },
 }
 

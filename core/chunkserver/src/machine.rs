@@ -249,6 +249,9 @@ impl Chunkserver {
     }
 
     fn on_disk_done(&mut self, op: OpId, result: DiskResult) {
+        if let Some(volume) = self.cx.out.locks.hold_if_locked(op, &result) {
+            return self.on_volume_locked(volume);
+        }
         let Some(continuation) = self.cx.out.take_continuation(op) else { return };
         let name_change = self.cx.out.take_name_change(op);
         let resumed = self.store.volumes.on_disk_result(&mut self.cx, continuation, name_change, result);
@@ -331,16 +334,24 @@ impl Chunkserver {
                     ChunkserverCallReply::Metrics { metrics: self.metrics(), ready: self.readiness() };
                 self.cx.out.push(Effect::Reply { call, response });
             }
-            ChunkserverCall::Shutdown => self.on_shutdown(),
+            ChunkserverCall::Shutdown => {
+                self.cx.restarts = false;
+                self.on_shutdown();
+            }
             ChunkserverCall::RewriteJournal { volume } => {
                 self.store.journals[volume].request_rewrite();
                 self.store.pump_journal(&mut self.cx, volume);
+            }
+            ChunkserverCall::Encryption { volume, state } => {
+                if let Some(known) = self.cx.setup.encryption.get_mut(usize::from(volume)) {
+                    *known = Some(state);
+                }
             }
         }
     }
 
     /// Stops accepting chunks and syncs the journals. The next startup fences the open replicas.
-    fn on_shutdown(&mut self) {
+    pub(super) fn on_shutdown(&mut self) {
         if self.cx.stopping {
             return;
         }
@@ -357,7 +368,9 @@ impl Chunkserver {
         let is_closed =
             |index| self.store.journals[index].is_closed() || !self.store.volumes[index].is_in_service();
         if self.cx.stopping && (0..self.cx.setup.volumes).all(is_closed) {
-            self.cx.out.shut_down("shut down as asked");
+            let reason =
+                if self.cx.restarts { "restarting to use an unlocked volume" } else { "shut down as asked" };
+            self.cx.out.shut_down(reason);
         }
     }
 

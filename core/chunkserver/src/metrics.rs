@@ -102,6 +102,7 @@ impl Chunkserver {
             let flusher = &self.store.flushers[index];
             let (total, free) = volume.space().unwrap_or((0, 0));
             let condition = self.store.condition(&self.cx, index);
+            let encryption = self.cx.encryption(index).unwrap_or_default();
             let has_condition = |wanted| u64::from(condition == wanted);
             for (name, kind, help, value) in [
                 (
@@ -114,7 +115,31 @@ impl Chunkserver {
                     "cairn_volume_hung",
                     gauge,
                     "1 if the disk does not complete operations.",
-                    u64::from(volume.is_hung()),
+                    u64::from(volume.is_hung() && condition != VolumeCondition::Locked),
+                ),
+                (
+                    "cairn_volume_encrypted",
+                    gauge,
+                    "1 if the volume is encrypted at rest.",
+                    u64::from(encryption.is_encrypted()),
+                ),
+                (
+                    "cairn_volume_locked",
+                    gauge,
+                    "1 if the kernel lacks the volume's key.",
+                    has_condition(VolumeCondition::Locked),
+                ),
+                (
+                    "cairn_volume_key_lost",
+                    gauge,
+                    "1 if the key file or command does not supply that key.",
+                    u64::from(encryption.key_lost),
+                ),
+                (
+                    "cairn_volume_compression_saved_bytes",
+                    gauge,
+                    "Space that the file system saves by compression.",
+                    self.store.compression_saved_bytes(index),
                 ),
                 (
                     "cairn_volume_oldest_operation_seconds",

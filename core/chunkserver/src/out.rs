@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use super::ChunkserverCallReply;
 use cairn_core_types::disk::{DiskPath, DiskRequest};
+use cairn_core_types::disk_lock::DiskLocks;
 use cairn_core_types::disk_watch::DiskWatch;
 use cairn_core_types::id::{ChunkId, OpId, Peer};
 use cairn_core_types::machine::{Effect, Effects, Level};
@@ -172,6 +173,7 @@ pub(super) struct Outbox {
     last_op: u64,
     in_flight: BTreeMap<OpId, Continuation>,
     pub(super) watch: DiskWatch,
+    pub(super) locks: DiskLocks,
     /// The requests of the in-flight operations that create, move or remove a name.
     name_changes: BTreeMap<OpId, DiskRequest>,
     /// The volume and start time of each in-flight journal sync.
@@ -209,6 +211,7 @@ impl Outbox {
         let op = OpId(self.last_op);
         self.in_flight.insert(op, continuation);
         self.watch.begin(op, &request);
+        self.locks.begin(op, &request);
         if let DiskRequest::MakeDir(_)
         | DiskRequest::Write { create: true, .. }
         | DiskRequest::Rename { .. }

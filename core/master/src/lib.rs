@@ -79,9 +79,10 @@ use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_types::config::MasterConfig;
 use cairn_core_types::consensus::Consensus;
+use cairn_core_types::disk_lock::DiskLocks;
 use cairn_core_types::id::{Address, ChunkId, ChunkVersion, ClusterId, ServerId, VolumeId};
 use cairn_core_types::machine::Effects;
-use cairn_core_types::message::FaultTolerance;
+use cairn_core_types::message::{Encryption, FaultTolerance};
 use cairn_core_types::rng::Rng;
 use cairn_core_types::stats::Metrics;
 use cairn_core_types::time::{Time, UnixMs, WallClock};
@@ -109,6 +110,8 @@ pub struct MasterSetup {
     /// The access settings from the cluster's certificate authority. Without them, every caller has full
     /// access.
     pub access: Option<cairn_core_types::access::Access>,
+    /// The encryption of the data directory, if known.
+    pub encryption: Option<Encryption>,
 }
 
 /// A call from the hosting process to the master.
@@ -132,6 +135,8 @@ pub enum MasterCall {
     /// The named file no longer holds what the master wrote to it. The master saves its catalog and halts. No
     /// reply.
     FileOverwritten(String),
+    /// The state of the data directory's key has changed. No reply.
+    Encryption(Encryption),
 }
 
 /// The reply to a [`MasterCall`].
@@ -171,7 +176,8 @@ pub struct Master {
 impl Master {
     /// Creates a master that starts recovering from its directory at its first wake-up.
     pub fn new(setup: MasterSetup) -> Master {
-        let MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access } = setup;
+        let MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access, encryption } =
+            setup;
         let cluster = ClusterId(Rng::stream(seed, "cluster id").u64() >> 6);
         let format = Command {
             origin: None,
@@ -181,10 +187,13 @@ impl Master {
         };
         let if_blank = if joins { IfBlank::Join } else { IfBlank::Format };
         let log = Oplog::new(cluster, format.encode(), config.log_segment_bytes, if_blank);
+        let mut raft = RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt);
+        raft.encryption.own = encryption;
+        raft.hung_disks.locks = DiskLocks::new(&[encryption]);
         Master {
             checkpoints: Checkpoints::default(),
             salvage: None,
-            raft: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
+            raft,
             cluster: Cluster::new(Rng::stream(seed, "master")),
             early_registrations: Vec::new(),
             clients: Clients::new(config.remembered_clients),

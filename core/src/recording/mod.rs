@@ -24,6 +24,7 @@ use crate::id::Address;
 use crate::limits::SIMULATED;
 use crate::machine::Input;
 use crate::master::{MasterCall, MasterSetup};
+use crate::message::Encryption;
 use crate::time::{Time, WallClock};
 
 pub use decoder::{Decoder, RecordingError};
@@ -94,28 +95,52 @@ pub struct Setup {
     joins: bool,
     masters: Vec<Address>,
     access: Option<AccessSetup>,
+    encryption: Option<Encryption>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct AccessSetup {
     closed: bool,
     private: bool,
+    requires_encryption: bool,
     secret: Secret,
 }
 
 impl Setup {
     pub fn of(setup: &MasterSetup) -> Setup {
-        let MasterSetup { config, seed, wall, adopt, group: _, address, joins, masters, access } =
+        let MasterSetup { config, seed, wall, adopt, group: _, address, joins, masters, access, encryption } =
             setup.clone();
-        let access = access.map(|Access { closed, private, secret }| AccessSetup { closed, private, secret });
-        Setup { max_level: config.max_level, config, seed, wall, adopt, address, joins, masters, access }
+        let access = access.map(|Access { closed, private, requires_encryption, secret }| AccessSetup {
+            closed,
+            private,
+            requires_encryption,
+            secret,
+        });
+        Setup {
+            max_level: config.max_level,
+            config,
+            seed,
+            wall,
+            adopt,
+            address,
+            joins,
+            masters,
+            access,
+            encryption,
+        }
     }
 
     pub fn with_consensus(self, group: Box<dyn Consensus>) -> MasterSetup {
-        let Setup { config, max_level, seed, wall, adopt, address, joins, masters, access } = self;
+        let Setup { config, max_level, seed, wall, adopt, address, joins, masters, access, encryption } =
+            self;
         let config = MasterConfig { max_level, ..config };
-        let access = access.map(|AccessSetup { closed, private, secret }| Access { closed, private, secret });
-        MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access }
+        let access = access.map(|AccessSetup { closed, private, requires_encryption, secret }| Access {
+            closed,
+            private,
+            requires_encryption,
+            secret,
+        });
+        MasterSetup { config, seed, wall, adopt, group, address, joins, masters, access, encryption }
     }
 }
 

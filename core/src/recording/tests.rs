@@ -28,7 +28,13 @@ fn master_setup(seed: u64) -> MasterSetup {
         address: Address::new("m1:7400"),
         joins: true,
         masters: vec![Address::new("m2:7400")],
-        access: Some(Access { closed: true, private: false, secret: Secret([7; 32]) }),
+        access: Some(Access {
+            closed: true,
+            private: false,
+            secret: Secret([7; 32]),
+            requires_encryption: false,
+        }),
+        encryption: None,
     }
 }
 

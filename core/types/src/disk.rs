@@ -208,6 +208,9 @@ pub enum DiskError {
     /// Any other error, with the operating system's message.
     #[error("I/O error: {0}")]
     Io(String),
+    /// The kernel lacks the directory's encryption key. The operation had no effect, and may be repeated.
+    #[error("it is locked, because its encryption key is missing")]
+    Locked,
 }
 
 /// The outcome of a disk operation.

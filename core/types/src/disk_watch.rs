@@ -35,10 +35,10 @@ pub struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Records the start of an operation.
+    /// Records the start of an operation. One that is repeated keeps its age.
     pub fn begin(&mut self, op: OpId, request: &DiskRequest) {
         let timeouts = if matches!(request, DiskRequest::SyncAll { .. }) { VOLUME_SYNC_TIMEOUTS } else { 1 };
-        self.in_flight.insert(op, Started { volume: request.volume(), tick: self.ticks, timeouts });
+        self.in_flight.entry(op).or_insert(Started { volume: request.volume(), tick: self.ticks, timeouts });
     }
 
     /// Records the end of an operation.

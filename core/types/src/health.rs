@@ -1,8 +1,9 @@
 //! The verdict on a cluster's status. `cairn status`, the status page, `/health`, the metrics and the
 //! simulator all take it from here.
 
+use crate::id::Address;
 use crate::message::{
-    ClusterStatus, MasterStatus, Medium, ServerStatus, StripeRisk, VolumeCondition, VolumeStatus,
+    ClusterStatus, Encryption, MasterStatus, Medium, ServerStatus, StripeRisk, VolumeCondition, VolumeStatus,
 };
 
 /// The metric whose label `state` is the leader's [`Health::word`].
@@ -42,6 +43,8 @@ pub enum Health {
     InMemory,
     /// All files are fully replicated, but a disk is out of use.
     DiskOut,
+    /// All files are fully replicated, but a directory would stay locked after a reboot.
+    KeyLost,
     /// All files are fully replicated, but a master is unreachable or has a full or hung disk.
     MasterDegraded,
     /// All files are fully replicated, but a chunkserver is much slower than the others.
@@ -69,9 +72,12 @@ impl Health {
             Health::Silent => "silent",
             Health::MasterDegraded => "master-away",
             // Scripts wait for "replicated", and in these states there is nothing more to wait for.
-            Health::InMemory | Health::DiskOut | Health::Slow | Health::Stalled | Health::Replicated => {
-                "replicated"
-            }
+            Health::InMemory
+            | Health::KeyLost
+            | Health::DiskOut
+            | Health::Slow
+            | Health::Stalled
+            | Health::Replicated => "replicated",
         }
     }
 }
@@ -134,6 +140,8 @@ fn classify(status: &ClusterStatus, quorum: u8) -> Health {
         Health::MasterDegraded
     } else if disks_out(status).next().is_some() {
         Health::DiskOut
+    } else if directories(status).any(|directory| directory.encryption.is_some_and(|state| state.key_lost)) {
+        Health::KeyLost
     } else if slow(status).next().is_some() {
         Health::Slow
     } else if status.duties.iter().any(|duty| duty.is_stalled()) {
@@ -209,14 +217,48 @@ pub fn masters_hung(status: &ClusterStatus) -> impl Iterator<Item = &MasterStatu
 
 /// Returns each unusable disk of a live chunkserver, as the server, the volume's index and its condition.
 pub fn disks_out(status: &ClusterStatus) -> impl Iterator<Item = (&ServerStatus, usize, VolumeCondition)> {
-    use VolumeCondition::{Failed, Hung, Missing, ReadOnly};
+    use VolumeCondition::{Failed, Hung, Locked, Missing, ReadOnly};
     let live = status.servers.iter().filter(|server| server.live && server.connected);
     live.flat_map(|server| {
         server.volumes.iter().enumerate().filter_map(move |(index, volume)| {
             let condition = volume
                 .condition
-                .filter(|condition| matches!(condition, Failed | Hung | Missing | ReadOnly))?;
+                .filter(|condition| matches!(condition, Failed | Hung | Locked | Missing | ReadOnly))?;
             Some((server, index, condition))
         })
     })
+}
+
+/// The data directory of a master, or a volume of a chunkserver.
+#[derive(Clone, Copy, Debug)]
+pub struct DataDirectory<'a> {
+    pub address: &'a Address,
+    /// The path of a volume, which is empty if the chunkserver does not report it. `None` for a master.
+    pub volume: Option<&'a str>,
+    pub encryption: Option<Encryption>,
+}
+
+/// Returns the directories of all masters, and then those of the live chunkservers.
+pub fn directories(status: &ClusterStatus) -> impl Iterator<Item = DataDirectory<'_>> {
+    let of_masters = status.masters.iter().map(|master| DataDirectory {
+        address: &master.address,
+        volume: None,
+        encryption: master.encryption,
+    });
+    let of_servers = status.servers.iter().filter(|server| server.live).flat_map(|server| {
+        server.volumes.iter().enumerate().map(|(index, volume)| DataDirectory {
+            address: &server.address,
+            volume: Some(server.paths.get(index).map_or("", |path| path)),
+            encryption: volume.encryption,
+        })
+    });
+    of_masters.chain(of_servers)
+}
+
+/// Returns whether the cluster requires encryption or has an encrypted disk. Copies of its data then deserve
+/// the same protection.
+pub fn uses_encryption(status: &ClusterStatus) -> bool {
+    use crate::message::EncryptionKind::{Declared, DmCrypt, Fscrypt};
+    let mut states = directories(status).filter_map(|directory| directory.encryption);
+    status.requires_encryption || states.any(|state| matches!(state.kind, Declared | DmCrypt | Fscrypt))
 }

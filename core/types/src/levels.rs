@@ -135,6 +135,9 @@ pub const DISTINCT_FILE_IDS: u32 = 9;
 /// A master reports to the others that its disk hangs.
 pub const HUNG_DISKS: u32 = 9;
 
+/// A master reports to the others how its directory is encrypted.
+pub const ENCRYPTION_REPORTS: u32 = 9;
+
 /// A hole is one extent, whatever its length. A copy of one file can have any number of extents.
 pub const WHOLE_HOLES: u32 = 9;
 

@@ -16,6 +16,7 @@ pub mod config;
 pub mod consensus;
 pub mod coverage;
 pub mod disk;
+pub mod disk_lock;
 pub mod disk_watch;
 pub mod driver;
 pub mod erasure;

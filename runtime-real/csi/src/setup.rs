@@ -94,9 +94,12 @@ struct Daemon {
     /// Prefix of the names of the Secrets and the ConfigMap.
     #[arg(long)]
     name: String,
-    /// The daemon's data directory.
+    /// The daemon's disk.
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
+    /// Encrypt a new disk with the key in this file, and unlock an existing one.
+    #[arg(long, value_name = "FILE")]
+    encryption_key_file: Option<PathBuf>,
     /// The daemon's program, and its arguments.
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -109,7 +112,10 @@ pub async fn run(args: Args) -> Result<()> {
             return keep_cluster(Records::new(Api::of_pod()?, name), &masters, &export_identity, http_listen)
                 .await;
         }
-        Task::Master { daemon: Daemon { name, data, mut command }, pod } => {
+        Task::Master { daemon: Daemon { name, data, encryption_key_file, mut command }, pod } => {
+            let data =
+                retry_until_ok(async || start::unlock(&data, encryption_key_file.as_deref()).await).await;
+            command.push(data_flag(&data));
             start::restrict_keys(&data)?;
             let records = Records::new(Api::of_pod()?, name);
             let creates_cluster =
@@ -117,7 +123,14 @@ pub async fn run(args: Args) -> Result<()> {
             command.push(if creates_cluster { "--new-cluster" } else { "--join" }.into());
             command
         }
-        Task::Chunkserver { daemon: Daemon { name, data, mut command }, rack_label, node } => {
+        Task::Chunkserver {
+            daemon: Daemon { name, data, encryption_key_file, mut command },
+            rack_label,
+            node,
+        } => {
+            let data =
+                retry_until_ok(async || start::unlock(&data, encryption_key_file.as_deref()).await).await;
+            command.push(data_flag(&data));
             start::restrict_keys(&data)?;
             let records = Records::new(Api::of_pod()?, name);
             retry_until_ok(async || start::chunkserver(&records, &data).await).await;
@@ -135,6 +148,10 @@ pub async fn run(args: Args) -> Result<()> {
     let (program, arguments) = command.split_first().context("specify a program after `--`")?;
     let error = std::process::Command::new(program).args(arguments).exec();
     Err(error).with_context(|| format!("can't run {}", program.display()))
+}
+
+fn data_flag(data: &Path) -> OsString {
+    ["--data=".as_ref(), data.as_os_str()].into_iter().collect()
 }
 
 /// Repeats `step` until it succeeds, and logs each new reason why it does not. Exiting instead would make the

@@ -14,11 +14,11 @@ const MAX_TAGS: usize = 10;
 const MAX_METADATA: usize = 2 * 1024;
 const MAX_BUCKET_TAGS: usize = 50;
 
-/// Rejects a request for encryption or object locking, which the gateway cannot provide.
+/// Rejects a request for encryption with particular keys or for object locking, which the gateway cannot
+/// provide. `http::unsupported` decides on `AES256`.
 macro_rules! reject_unsupported {
     ($input:expr) => {
         let encrypts = $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some();
-        let encrypts = encrypts || $input.server_side_encryption.is_some();
         let locks = $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
         if encrypts || locks {
             return Err(s3_error!(

@@ -14,6 +14,7 @@ mod checksums;
 mod conditions;
 mod connections;
 mod disconnects;
+mod encryption;
 mod errors;
 mod expires;
 mod http;

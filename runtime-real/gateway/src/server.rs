@@ -165,6 +165,7 @@ impl Gateway {
             .ok_or_else(|| GatewayError::Domain(invalid_domain().cloned().unwrap_or_default()))?;
         let store = Store::new(cluster, &root, bucket_mode, &controls);
         store.prepare().await?;
+        store.encryption.refresh().await?;
         for warning in store.keys.warnings().await? {
             tracing::warn!("S3: {warning}");
         }

@@ -13,6 +13,7 @@ use crate::buckets::storage::{from_xml, to_xml};
 use crate::checks::{bucket_tags, check_tags, limit, tag_pairs};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
+use crate::encryption;
 use crate::errors::s3_error_for;
 use crate::http::access_log::BareEtag;
 use crate::metadata::{self, ObjectMetadata, etag, modified};
@@ -213,6 +214,31 @@ impl S3 for Store {
     ) -> ApiResult<DeleteBucketCorsOutput> {
         self.configure(&req.extensions, |documents| documents.cors = None).await?;
         respond(DeleteBucketCorsOutput::default())
+    }
+
+    async fn get_bucket_encryption(
+        &self,
+        _: S3Request<GetBucketEncryptionInput>,
+    ) -> ApiResult<GetBucketEncryptionOutput> {
+        respond(GetBucketEncryptionOutput {
+            server_side_encryption_configuration: Some(encryption::bucket_default()),
+        })
+    }
+
+    async fn put_bucket_encryption(
+        &self,
+        req: S3Request<PutBucketEncryptionInput>,
+    ) -> ApiResult<PutBucketEncryptionOutput> {
+        encryption::check_bucket_default(&req.input.server_side_encryption_configuration)?;
+        respond(PutBucketEncryptionOutput::default())
+    }
+
+    /// As in S3, this returns a bucket to `AES256`, which is the only setting here.
+    async fn delete_bucket_encryption(
+        &self,
+        _: S3Request<DeleteBucketEncryptionInput>,
+    ) -> ApiResult<DeleteBucketEncryptionOutput> {
+        respond(DeleteBucketEncryptionOutput::default())
     }
 
     async fn get_bucket_policy(

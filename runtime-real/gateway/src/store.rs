@@ -19,6 +19,7 @@ use crate::buckets::Buckets;
 use crate::checksums::StoredChecksum;
 use crate::conditions::Conditions;
 use crate::disconnects::{Abandoned, Change};
+use crate::encryption::Requirement;
 use crate::errors::{if_exists, is_denied, is_missing, s3_error_for};
 use crate::ids;
 use crate::keys::Keys;
@@ -55,6 +56,7 @@ pub(crate) struct Store {
     pub(crate) keys: Arc<Keys>,
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) staging: Arc<Staging>,
+    pub(crate) encryption: Requirement,
     pub(crate) bulk: Option<Arc<BulkClient>>,
     pub(crate) directories: Arc<RecentDirectories>,
     pub(crate) deletes: Arc<DeleteBatches>,
@@ -95,6 +97,7 @@ impl Store {
             keys: Arc::new(Keys::new(cluster.clone(), root)),
             buckets: Arc::new(Buckets::new(cluster.clone(), Root::new(root))),
             staging: Arc::new(Staging::new(controls.staging_bytes)),
+            encryption: Requirement::new(cluster.clone()),
             bulk: controls
                 .bulk_client
                 .clone()

@@ -45,6 +45,13 @@ pub(crate) fn parents(chosen: Option<&Path>, mount_point: &Path) -> Vec<PathBuf>
     all.into_iter().flatten().filter(|parent| !parent.starts_with(mount_point)).collect()
 }
 
+impl crate::MountOptions {
+    /// Returns where a mount at `mount_point` first tries to save changes, unless it is read-only.
+    pub fn first_rescue_dir(&self, mount_point: &Path) -> Option<PathBuf> {
+        parents(self.rescue_dir.as_deref(), mount_point).into_iter().next().filter(|_| !self.read_only)
+    }
+}
+
 /// Saves changes in a new directory below the first parent that has room for them. `path_of` gives the
 /// cluster path of a location.
 pub(crate) fn create(

@@ -26,7 +26,9 @@ pub(super) fn load<T: Settings>(file: &Path) -> Result<T, ConfigError> {
 
 /// Parses the contents of a configuration file.
 pub(super) fn parse<T: Settings>(file: &Path, bytes: &[u8]) -> Result<T, ConfigError> {
-    let parse_error = |what: String| ConfigError::Parse { file: file.to_owned(), what };
+    // An error may quote a key that was pasted into the file, or a key file that was given by mistake.
+    let parse_error =
+        |what: String| ConfigError::Parse { file: file.to_owned(), what: super::without_keys(&what) };
     let text = text::decode(bytes).map_err(|what| parse_error(format!("the file {what}")))?;
     let read = |text: &text::Text| tree::parse(text).and_then(|root| settings::<T>(&root));
     read(&text).map_err(|error| {

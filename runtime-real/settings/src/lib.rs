@@ -9,6 +9,7 @@ mod file;
 mod invisible;
 mod keys;
 mod reader;
+mod redact;
 mod search;
 mod syntax;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use cairn_core_types::payload::MAX_PAYLOAD;
 use serde::{Deserialize, Serialize};
 
 pub use address::{check as check_address, is_any, is_loopback};
+pub use redact::without_keys;
 pub use values::{as_time, milliseconds};
 
 /// The format of log lines.
@@ -67,6 +69,12 @@ pub struct MasterOptions {
     pub data: PathBuf,
     /// Refuse an empty directory instead of creating a new cluster in it, in case its disk is not mounted.
     pub require_formatted: bool,
+    /// A file with the keys that encrypt the data directories, one per line. Empty for none.
+    pub encryption_key_file: PathBuf,
+    /// A program, and its arguments, that prints those keys.
+    pub encryption_key_command: Vec<String>,
+    /// The disks are encrypted with AES-256 in a way that the daemon cannot detect.
+    pub encryption_declared: bool,
     /// Address to serve gRPC on, as `host:port`. Port 0 selects a free port.
     pub listen: String,
     /// Address at which other masters reach this one. If empty, the address that `listen` was bound to.
@@ -85,6 +93,8 @@ pub struct MasterOptions {
     pub closed: bool,
     /// How chunk data is transported in a secure cluster.
     pub data_plane: DataPlane,
+    /// Refuse masters and chunkservers whose directories are not encrypted at rest. Needs a secure cluster.
+    pub require_encryption: bool,
     /// Allow an insecure cluster to listen on non-loopback interfaces. Any client that can reach the port can
     /// act as root.
     pub insecure_any_interface: bool,
@@ -116,6 +126,9 @@ impl Default for MasterOptions {
         MasterOptions {
             data: "/var/lib/cairn/master".into(),
             require_formatted: false,
+            encryption_key_file: PathBuf::new(),
+            encryption_key_command: Vec::new(),
+            encryption_declared: false,
             listen: "127.0.0.1:7400".into(),
             advertise: String::new(),
             masters: Vec::new(),
@@ -123,6 +136,7 @@ impl Default for MasterOptions {
             http_listen: "127.0.0.1:7401".into(),
             closed: false,
             data_plane: DataPlane::Tls,
+            require_encryption: false,
             insecure_any_interface: false,
             http_any_interface: false,
             log_format: LogFormat::Text,
@@ -146,6 +160,12 @@ pub struct ChunkserverOptions {
     pub media: Vec<Medium>,
     /// Refuse empty directories instead of creating new volumes in them, in case their disks are not mounted.
     pub require_formatted: bool,
+    /// A file with the keys that encrypt the data directories, one per line. Empty for none.
+    pub encryption_key_file: PathBuf,
+    /// A program, and its arguments, that prints those keys.
+    pub encryption_key_command: Vec<String>,
+    /// The disks are encrypted with AES-256 in a way that the daemon cannot detect.
+    pub encryption_declared: bool,
     /// Address to serve chunk data on, as `host:port`. Port 0 selects a free port.
     pub listen: String,
     /// Address at which clients and other servers reach this one. If empty, the address that `listen` was
@@ -188,6 +208,9 @@ impl Default for ChunkserverOptions {
             data: vec!["/var/lib/cairn/chunkserver".into()],
             media: Vec::new(),
             require_formatted: false,
+            encryption_key_file: PathBuf::new(),
+            encryption_key_command: Vec::new(),
+            encryption_declared: false,
             listen: "127.0.0.1:7410".into(),
             advertise: String::new(),
             http_listen: "127.0.0.1:7411".into(),
@@ -330,6 +353,10 @@ impl MasterOptions {
     pub fn validate(&self) -> Result<(), ConfigError> {
         if self.data.as_os_str().is_empty() {
             return Err(problem("data", "specify a directory"));
+        }
+        if self.require_encryption && !self.closed {
+            let what = "needs `secure: true`, because otherwise any peer could claim to be encrypted";
+            return Err(problem("require_encryption", what));
         }
         if self.closed && !self.may_expose_http() && address::is_elsewhere(&self.http_listen) {
             return Err(problem("http_listen", exposed_http_message(&self.http_listen)));

@@ -17,6 +17,8 @@ use super::values::{self, Kind, NumberError};
 /// value is an error, because the default would create a new cluster or volume in a directory that the user
 /// did not name.
 const DATA_KEY: &str = "data";
+/// The key of a command, whose words are taken as they are.
+const COMMAND_KEY: &str = "encryption_key_command";
 
 impl serde::de::Error for LineError {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
@@ -128,7 +130,14 @@ impl Value<'_> {
         let is_path = self.key == DATA_KEY;
         let mut values = Vec::new();
         let mut add = |text: &str, is_scalar: bool| {
-            if is_path {
+            if self.key == COMMAND_KEY {
+                if is_scalar && text.contains(char::is_whitespace) {
+                    return Err(self.invalid(
+                        "write the program and its arguments as a list, such as [sh, -c, \"COMMAND\"]",
+                    ));
+                }
+                values.extend((!text.is_empty()).then(|| text.to_owned()));
+            } else if is_path {
                 if is_scalar && text.contains(',') {
                     return Err(self.invalid(format_args!(
                         "{} could be one directory or several; write each in a line of its own, after `- `",

@@ -14,12 +14,13 @@ use cairn_core::message::Medium;
 
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, serving,
-    start_thread, start_watcher, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, if_blank,
+    serving, start_thread, start_watcher, with_disks,
 };
 use crate::config::{ChunkserverOptions, ConfigError};
 use crate::descriptors::Share;
 use crate::directory::{DataDir, Kind};
+use crate::encryption::{Encryption, EncryptionSettings, IfBlank, KeyMonitor};
 use crate::flight_recorder::Summaries;
 use crate::held::Watcher;
 use crate::http::{Readiness, Subject};
@@ -76,6 +77,10 @@ impl ChunkserverDaemon {
                 );
                 return Err(ConfigError::Value { key: "data", what }.into());
             }
+            let states =
+                EncryptionSettings::of_chunkserver(&options)?.unlock(&volumes, IfBlank::Encrypt).await?;
+            let unlocked = volumes.into_iter().zip(states).filter(|(_, state)| !is_locked(*state));
+            let volumes: Vec<&Path> = unlocked.map(|(volume, _)| volume).collect();
             let auth = credentials::of_chunkserver(&volumes, &options, false).await?;
             Ok(auth.server.map_or_else(String::new, |server| server.to_string()))
         }) as Boxed<_>
@@ -88,6 +93,7 @@ impl ChunkserverDaemon {
         let options = options.clone();
         Box::pin(async move {
             options.validate()?;
+            EncryptionSettings::of_chunkserver(&options)?;
             let any_interface = options.insecure_any_interface;
             check_listen("listen", &options.listen, any_interface || credentials::has_identity(&options))
                 .await?;
@@ -108,7 +114,14 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         disk::responding(&options.data, disk_timeout.max(Duration::from_nanos(MIN_STARTUP_TIMEOUT.0)))
             .await
             .map_err(|error| StartError::System { what: "starting disk threads", error })?;
-    let directories = open_volumes(&options, &responding)?;
+    let keys = EncryptionSettings::of_chunkserver(&options)?;
+    let mut encryption = unlock_volumes(&keys, &options, &responding).await?;
+    let directories = open_volumes(&options, &responding, &encryption)?;
+    for (state, directory) in encryption.iter_mut().zip(&directories) {
+        // The mount point of an absent disk says nothing about that disk.
+        state.take_if(|state| directory.is_err() && !state.locked);
+    }
+    let monitor = KeyMonitor::new(keys, options.data.iter().map(PathBuf::as_path).zip(encryption.clone()));
     let volume_paths: Vec<&Path> = directories.iter().flatten().map(|volume| volume.path()).collect();
     let server_auth = credentials::of_chunkserver(&volume_paths, &options, true).await?;
     if !server_auth.masters.is_empty() && options.masters == ChunkserverOptions::default().masters {
@@ -138,6 +151,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
         volumes,
         paths: options.data.iter().map(|path| path.display().to_string()).collect(),
         media,
+        encryption: encryption.clone(),
         certified: server_auth.server,
         closed: server_auth.server.is_some() && !any_interface && !address.ip().is_loopback(),
     };
@@ -166,6 +180,7 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     let machine = Chunkserver::new(setup).with_gf_kernel(cairn_node::gf_simd::fastest());
     let machine = thread.spawn(environment::run(machine, environment));
     let machine_handle = WatchedMachine::handle(mailbox.clone(), &watchers);
+    let report_key = key_reporter(mailbox.clone(), encryption);
     let share = Share::of_listener();
     let connections = options.connections.min(u32::try_from(share.size()).unwrap_or(u32::MAX));
     let accept = data_plane::accept(listener, server_auth.auth, mailbox, thread, budget, connections);
@@ -191,7 +206,38 @@ async fn start(mut options: ChunkserverOptions) -> Result<Handle, StartError> {
     );
     Ok(Handle::new((address, advertised), http_address, machine_handle, machine, tasks, locked, is_writing)
         .with_disk_timeout(disk_timeout)
-        .watched_by(&watchers))
+        .watched_by(&watchers)
+        .with_key_monitor(monitor, report_key))
+}
+
+fn is_locked(state: Option<Encryption>) -> bool {
+    state.is_some_and(|state| state.locked)
+}
+
+/// Unlocks or encrypts the volumes whose disks respond, and returns the state of each.
+async fn unlock_volumes(
+    keys: &EncryptionSettings,
+    options: &ChunkserverOptions,
+    responding: &[bool],
+) -> Result<Vec<Option<Encryption>>, StartError> {
+    let paths = options.data.iter().zip(responding).filter(|(_, responds)| **responds);
+    let paths: Vec<&Path> = paths.map(|(path, _)| path.as_path()).collect();
+    let mut states = keys.unlock_or_wait(&paths, if_blank(options.require_formatted)).await?.into_iter();
+    Ok(responding.iter().map(|responds| if *responds { states.next().flatten() } else { None }).collect())
+}
+
+/// Returns the function that reports a volume's key to the state machine. This process has not opened a volume
+/// that was locked at its start, so it halts once that is unlocked, and its host starts it again.
+fn key_reporter(
+    mailbox: Mailbox<Chunkserver>,
+    at_start: Vec<Option<Encryption>>,
+) -> impl Fn(u16, Encryption) {
+    move |volume, state| {
+        drop(mailbox.call(ChunkserverCall::Encryption { volume, state }));
+        if is_locked(at_start[usize::from(volume)]) && !state.locked {
+            mailbox.shutdown();
+        }
+    }
 }
 
 /// Starts a watcher for each volume. Only a journal is too large for it to restore after it was overwritten.
@@ -207,14 +253,17 @@ fn watch_volumes(
     (0..).zip(directories).filter_map(watch).collect()
 }
 
-/// Locks the data directories. A missing or hung disk does not prevent serving the others, provided that one
+/// Locks the data directories. A missing, locked or hung disk does not prevent serving the others, provided that one
 /// of them is formatted and so identifies the server.
 fn open_volumes(
     options: &ChunkserverOptions,
     responding: &[bool],
+    encryption: &[Option<Encryption>],
 ) -> Result<Vec<Result<Arc<DataDir>, DiskError>>, StartError> {
-    let absence = |path: &PathBuf, responds: bool| {
-        if responds {
+    let absence = |index: usize, path: &PathBuf| {
+        if is_locked(encryption[index]) {
+            Some(DiskError::Locked)
+        } else if responding[index] {
             directory::absence(path)
         } else {
             Some(DiskError::Io(format!(
@@ -223,12 +272,11 @@ fn open_volumes(
             )))
         }
     };
-    let open = |(path, responds): (&PathBuf, &bool)| match absence(path, *responds) {
+    let open = |(index, path): (usize, &PathBuf)| match absence(index, path) {
         Some(absence) => Ok(Err(absence)),
         None => directory::lock(path, Kind::Volume).map(Ok),
     };
-    let mut volumes =
-        options.data.iter().zip(responding).map(open).collect::<Result<Vec<_>, StartError>>()?;
+    let mut volumes = options.data.iter().enumerate().map(open).collect::<Result<Vec<_>, StartError>>()?;
     let has_formatted_volume = volumes.iter().flatten().any(|directory| directory.is_formatted());
     for (path, volume) in options.data.iter().zip(&mut volumes) {
         let absence = match volume {
@@ -238,7 +286,8 @@ fn open_volumes(
                 }
                 DiskError::Gone(format!("{}: the directory is blank; is its disk mounted?", path.display()))
             }
-            Ok(_) => continue,
+            // The state machine reports a locked volume.
+            Ok(_) | Err(DiskError::Locked) => continue,
             // No volume is formatted, so this is a mistyped path rather than a lost disk.
             Err(_) if !has_formatted_volume => {
                 *volume = directory::lock(path, Kind::Volume).map(Ok)?;

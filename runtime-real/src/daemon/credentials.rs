@@ -57,6 +57,7 @@ pub(super) fn of_master(options: &MasterOptions) -> Result<MasterAuth, StartErro
     let access = Access {
         closed: options.closed,
         private: options.closed && options.data_plane == DataPlane::Tls,
+        requires_encryption: options.require_encryption,
         secret: Secret(random_secret()),
     };
     let credentials = authority.master(&access.master()).map_err(|error| failed(&error))?;

@@ -17,11 +17,12 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::ROOT_INVITATION;
 use super::listen::{bind, bind_optional, check_listen, check_optional};
 use super::{
-    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, serving,
-    start_thread, start_watcher, with_disks,
+    Boxed, DiskUse, Handle, Health, MachineHandle, StartError, WatchedMachine, credentials, ended, if_blank,
+    serving, start_thread, start_watcher, with_disks,
 };
 use crate::config::{ConfigError, MasterOptions};
 use crate::directory::{DataDir, Kind};
+use crate::encryption::{EncryptionSettings, KeyMonitor};
 use crate::flight_recorder::{self, Recorder, Summaries};
 use crate::grpc::{Port, Registrar};
 use crate::held::Watcher;
@@ -93,11 +94,14 @@ impl MasterDaemon {
 
 fn validate(options: &MasterOptions) -> Result<(), ConfigError> {
     options.validate()?;
+    EncryptionSettings::of_master(options)?;
     options.record.iter().try_for_each(|record| flight_recorder::check_options(record, &options.data))
 }
 
 async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     validate(&options)?;
+    let keys = EncryptionSettings::of_master(&options)?;
+    let encryption = keys.unlock_or_wait(&[&options.data], if_blank(options.require_formatted)).await?[0];
     let directory = directory::lock(&options.data, Kind::Master)?;
     if options.require_formatted {
         directory.require_formatted()?;
@@ -124,6 +128,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         joins,
         masters: options.masters.iter().map(|master| Address::new(master)).collect(),
         access: master_auth.access,
+        encryption,
     };
     let machine = mailbox.clone();
     let on_overwritten = move |name: &str| drop(machine.call(MasterCall::FileOverwritten(name.into())));
@@ -182,6 +187,7 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
     tracing::info!(node = "master", "gRPC is served on {address}, {}", serving(http_address));
     let machine = watch_directory(machine, directory.clone(), machine_handle.clone());
     let machine = Watcher::keep_until(watchers.clone(), machine);
+    let monitor = KeyMonitor::new(keys, [(options.data.as_path(), encryption)].into_iter());
     Ok(Handle::new(
         (address, advertised),
         http_address,
@@ -191,7 +197,8 @@ async fn start(options: MasterOptions) -> Result<Handle, StartError> {
         vec![directory],
         Arc::default(),
     )
-    .watched_by(&watchers))
+    .watched_by(&watchers)
+    .with_key_monitor(monitor, move |_, state| drop(mailbox.call(MasterCall::Encryption(state)))))
 }
 
 fn start_recorder(options: &MasterOptions, setup: &MasterSetup) -> Result<Option<Recorder>, ConfigError> {

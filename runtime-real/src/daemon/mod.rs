@@ -19,12 +19,13 @@ use cairn_core::id::OpId;
 use cairn_core::limits::SIMULATED;
 use cairn_core::machine::Machine;
 use cairn_core::stats::Metrics;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::config::ConfigError;
 use crate::directory::DataDir;
 use crate::disk::Disks;
+use crate::encryption::{Encryption, IfBlank, KeyMonitor};
 use crate::held::{Watcher, inspect_all};
 use cairn_node::environment::{End, Node};
 use cairn_node::thread::MachineThread;
@@ -166,6 +167,11 @@ fn with_disks<M: Machine<Request: Send, Response: Send> + 'static>(
     })))
 }
 
+/// A directory that must be formatted already is left alone if it is blank, because it may be a mount point.
+fn if_blank(require_formatted: bool) -> IfBlank {
+    if require_formatted { IfBlank::Leave } else { IfBlank::Encrypt }
+}
+
 fn start_watcher(
     directory: &DataDir,
     on_overwritten: impl Fn(&str) + Send + 'static,
@@ -208,6 +214,7 @@ pub struct Handle {
     /// How long the state machine may need to halt.
     shutdown_timeout: Duration,
     watchers: Vec<Weak<Watcher>>,
+    key_check: Arc<Notify>,
     /// Holds the locks on the data directories. Dropped last.
     _directories: Vec<Arc<DataDir>>,
 }
@@ -247,6 +254,7 @@ impl Handle {
             is_writing,
             shutdown_timeout: SHUTDOWN_TIMEOUT,
             watchers: Vec::new(),
+            key_check: Arc::default(),
             _directories: directories,
         }
     }
@@ -261,6 +269,21 @@ impl Handle {
     fn watched_by(mut self, watchers: &[Arc<Watcher>]) -> Handle {
         self.watchers = watchers.iter().map(Arc::downgrade).collect();
         self
+    }
+
+    /// Runs `monitor` for as long as the daemon does. `report` receives the changes of each directory's state.
+    fn with_key_monitor(
+        mut self,
+        monitor: KeyMonitor,
+        report: impl Fn(u16, Encryption) + Send + Sync + 'static,
+    ) -> Handle {
+        self.tasks.push(tokio::spawn(monitor.run(self.key_check.clone(), report)).abort_handle());
+        self
+    }
+
+    /// Makes the daemon fetch its encryption key now, instead of at the next interval.
+    pub fn check_key(&self) {
+        self.key_check.notify_one();
     }
 
     /// Returns the bound address: a master's gRPC port, or a chunkserver's data plane.

@@ -30,7 +30,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::files::checked_path;
 use super::{buffered, residency};
-use crate::directory::{self, DataDir};
+use crate::directory::{self, BTRFS, DataDir, ZFS};
 
 /// Smaller writes are cheap to cache, and the kernel combines them.
 const MIN_WRITE_BYTES: usize = 256 * 1024;
@@ -54,7 +54,11 @@ pub(super) struct Direct {
 impl Direct {
     pub(super) fn new(directory: Arc<DataDir>) -> Direct {
         // tmpfs may accept the flag, but its files are the page cache.
-        let is_supported = AtomicBool::new(directory::medium(directory.path()) != Some(Medium::Ram));
+        let is_in_memory = directory::medium(directory.path()) == Some(Medium::Ram);
+        // These compress neither direct writes nor preallocated files. btrfs also keeps all of a preallocated
+        // extent for as long as any part of it is in use.
+        let copies_on_write = matches!(directory::file_system_type(directory.fd()), Some(BTRFS | ZFS));
+        let is_supported = AtomicBool::new(!is_in_memory && !copies_on_write);
         let reads = (0..REMEMBERED_READS).map(|_| AtomicU32::new(0)).collect();
         Direct { directory, is_supported, reads, hasher: RandomState::new() }
     }

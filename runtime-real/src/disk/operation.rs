@@ -32,7 +32,7 @@ pub(crate) fn execute(
 ) -> DiskResult {
     let mut pause = *PAUSES.start();
     loop {
-        match attempt_and_record(files, pool, request, hint) {
+        match attempt_if_unlocked(files, pool, request, hint) {
             Err(error) if is_shortage(&error) && !is_closed() => {
                 files.close_cached();
                 if pause == *PAUSES.end() {
@@ -40,6 +40,9 @@ pub(crate) fn execute(
                 }
                 std::thread::sleep(pause);
                 pause = (pause * 2).min(*PAUSES.end());
+            }
+            Err(error) if is_missing_key(&error) && files.directory().key().is_some() => {
+                return Err(DiskError::Locked);
             }
             outcome => {
                 return outcome.map_err(|error| match error.kind() {
@@ -65,6 +68,38 @@ fn is_shortage(error: &io::Error) -> bool {
 /// write is lost.
 fn non_retryable(error: io::Error) -> io::Error {
     if is_shortage(&error) { io::Error::other(error.to_string()) } else { error }
+}
+
+fn is_missing_key(error: &io::Error) -> bool {
+    Errno::from_io_error(error) == Some(Errno::NOKEY)
+}
+
+/// Runs an operation, and fails with `ENOKEY` if a missing key may have falsified its result. Without the key,
+/// the kernel lists encoded names, and reports that the real ones do not exist.
+fn attempt_if_unlocked(
+    files: &Files,
+    pool: &Arc<Pool>,
+    request: &DiskRequest,
+    hint: DiskHint,
+) -> io::Result<DiskOk> {
+    let check_key =
+        || if files.directory().is_locked() { Err(io::Error::from(Errno::NOKEY)) } else { Ok(()) };
+    let is_not_found = |outcome: &io::Result<DiskOk>| {
+        outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    };
+    if matches!(request, DiskRequest::List(_) | DiskRequest::Space { .. }) {
+        check_key()?;
+    }
+    let mut outcome = attempt_and_record(files, pool, request, hint);
+    if is_not_found(&outcome) && files.directory().key().is_some() {
+        // The key may have returned since the first attempt, which has had no effect.
+        check_key()?;
+        outcome = attempt_and_record(files, pool, request, hint);
+    }
+    if is_not_found(&outcome) || matches!(request, DiskRequest::List(_)) {
+        check_key()?;
+    }
+    outcome
 }
 
 /// Runs an operation once, and records what a later comparison with the directory must find.

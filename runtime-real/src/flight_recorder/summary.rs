@@ -52,6 +52,7 @@ impl NamedCall for MasterCall {
             MasterCall::Clock(_) => "Clock",
             MasterCall::InviteRoot { .. } => "InviteRoot",
             MasterCall::FileOverwritten(_) => "FileOverwritten",
+            MasterCall::Encryption(_) => "Encryption",
         }
     }
 }
@@ -62,6 +63,7 @@ impl NamedCall for ChunkserverCall {
             ChunkserverCall::Metrics => "Metrics",
             ChunkserverCall::Shutdown => "Shutdown",
             ChunkserverCall::RewriteJournal { .. } => "RewriteJournal",
+            ChunkserverCall::Encryption { .. } => "Encryption",
         }
     }
 }
@@ -103,6 +105,7 @@ fn of_disk_result(op: u64, result: &DiskResult) -> Content {
         Err(DiskError::ReadOnly(_)) => content!("DiskError ReadOnly", op = op),
         Err(DiskError::Gone(_)) => content!("DiskError Gone", op = op),
         Err(DiskError::Io(_)) => content!("DiskError Io", op = op),
+        Err(DiskError::Locked) => content!("DiskError Locked", op = op),
     }
 }
 

@@ -78,6 +78,7 @@ fn setup() -> Setup {
         joins: false,
         masters: Vec::new(),
         access: None,
+        encryption: None,
     })
 }
 

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use super::file::{Change, HeldFile, put_back, temporary_name};
 use crate::daemon::{CA_FILE, IDENTITY};
 use crate::directory::{DataDir, Kind};
+use crate::encryption::fscrypt;
 
 /// inotify misses unmounts and changes by other machines, and may be unavailable.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -352,6 +353,14 @@ impl Inspector {
         let sibling = path.with_file_name(name);
         DirBuilder::new().mode(0o700).create(&sibling)?;
         let target = DataDir::open(&sibling, Kind::Master)?;
+        if let Some(key) = self.directory.key()
+            && let Err(error) = fscrypt::set_policy(target.fd(), key)
+        {
+            tracing::warn!(
+                "{} can't be encrypted, and will hold names and secrets: {error}",
+                sibling.display()
+            );
+        }
         let files = self.directory.held().lock().files.clone();
         for (name, held) in files {
             put_back(&target, &name, &held.file)?;

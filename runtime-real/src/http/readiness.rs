@@ -146,6 +146,7 @@ mod tests {
             full: false,
             hung: false,
             feature_level: None,
+            encryption: None,
         };
         let is_ready = |masters: &[MasterStatus]| has_caught_up(masters, "m:1", 10).is_ok();
         assert!(is_ready(&[master(true, true, 10)]));

@@ -135,6 +135,11 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let out: Vec<String> = disks_out(status).collect();
             format!("DISK OUT: {}; all files are fully replicated on the others", out.join(", "))
         }
+        Health::KeyLost => format!(
+            "KEY LOST: after a reboot, no key would unlock {}; restore it, or move the data now. All files are \
+            fully replicated",
+            super::encryption::with_lost_keys(status).join(", ")
+        ),
         Health::Slow => {
             let slow: Vec<String> = slow(status).map(slowness).collect();
             format!("SLOW: {}; new chunks go elsewhere, all files are fully replicated", slow.join("; "))
@@ -234,6 +239,7 @@ pub(super) fn condition_label(condition: VolumeCondition) -> &'static str {
         VolumeCondition::Missing => "missing",
         VolumeCondition::Failed => "failed",
         VolumeCondition::Hung => "hung",
+        VolumeCondition::Locked => "locked",
         _ => "unknown",
     }
 }
@@ -254,6 +260,8 @@ pub(super) mod tests {
             condition: None,
             quarantine_bytes: 0,
             medium: None,
+            encryption: None,
+            compression_saved_bytes: 0,
         };
         ServerStatus {
             server: ServerId(1),
@@ -345,6 +353,7 @@ pub(super) mod tests {
                 full: false,
                 hung: true,
                 feature_level: None,
+                encryption: None,
             }];
             describe(&status)
         };

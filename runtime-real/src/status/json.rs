@@ -5,6 +5,7 @@ use cairn_core::message::{
 };
 use serde_json::{Value, json};
 
+use super::encryption::{encryption_json, encryption_summary};
 use super::health::{condition_label, headline, health, server_state};
 
 /// Converts a cluster's status to JSON. Random ids are strings, because parsers that use floating point would
@@ -25,7 +26,8 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
                         "volume": volume.volume.0.to_string(), "path": server.paths.get(i), "total_bytes": volume.total_bytes,
                         "free_bytes": volume.free_bytes, "writable": volume.writable,
                         "condition": volume.condition.map(condition_label), "quarantine_bytes": volume.quarantine_bytes,
-                        "medium": volume.medium.map(Medium::name),
+                        "medium": volume.medium.map(Medium::name), "encryption": encryption_json(volume.encryption),
+                        "compression_saved_bytes": volume.compression_saved_bytes,
                     })
                 })
                 .collect();
@@ -81,6 +83,8 @@ pub fn cluster_json(status: &ClusterStatus) -> Value {
     });
     // One more key would exceed the macro's recursion limit.
     cluster["duties"] = status.duties.iter().map(duty_json).collect();
+    cluster["encryption"] =
+        json!({ "required": status.requires_encryption, "summary": encryption_summary(status) });
     cluster
 }
 
@@ -138,7 +142,7 @@ pub fn master_json(status: &ClusterStatus, master: &MasterStatus) -> Value {
     json!({
         "address": master.address.0.as_ref(), "leads": master.leads, "votes": master.votes, "live": master.live,
         "log_index": master.log_index, "behind": status.log_index.saturating_sub(master.log_index), "full": master.full,
-        "hung": master.hung, "feature_level": master.feature_level,
+        "hung": master.hung, "feature_level": master.feature_level, "encryption": encryption_json(master.encryption),
     })
 }
 

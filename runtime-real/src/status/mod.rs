@@ -4,6 +4,7 @@
 //! and serves both as `/status.json` (`routes`), along with a page that displays them (`page`). `cairn
 //! status` and `cairn stats` use the same wording.
 
+mod encryption;
 mod health;
 mod history;
 mod json;
@@ -13,6 +14,7 @@ mod remote;
 mod risk;
 mod routes;
 
+pub use encryption::{encryption_label, encryption_summary};
 pub use health::{Health, away, chunks, headline, health, server_state, usable};
 pub use history::MINUTES;
 pub use json::{cluster_json, cold_json, master_json, quota_json, tolerance_json, usage_json};

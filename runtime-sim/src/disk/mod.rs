@@ -27,6 +27,7 @@
 //! - **Stuck syncs**, of everything or only of directories, hang until the fault ends, and make nothing
 //!   durable before then.
 //! - **A hung disk** completes no operation until the fault ends. They then take effect.
+//! - **A locked volume** is encrypted and lacks its key. Every operation fails without effect.
 //! - **Stuck listings** return what a directory held when they executed, but a random half of them complete
 //!   only when the fault ends.
 //! - **I/O errors** fail an operation without effect, with a given probability.

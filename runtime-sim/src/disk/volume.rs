@@ -83,6 +83,9 @@ impl Volume {
         sync_horizon: u64,
         context: &mut ExecContext<'_>,
     ) -> DiskResult {
+        if self.faults.locked {
+            return Err(DiskError::Locked);
+        }
         if let Some(error) = self.draw_error(&request, sync_horizon, context) {
             context.counts.io_errors += 1;
             context.failed = Some(request);

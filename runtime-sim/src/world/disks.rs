@@ -118,6 +118,7 @@ impl World {
             unsynced_suffix: None,
             stuck_lists: false,
             hung: false,
+            locked: false,
             ..state.options.disk.without_errors()
         };
         for volume in state.nodes.iter_mut().flat_map(|node| &mut node.volumes) {

@@ -78,7 +78,13 @@ impl World {
                 joins: joins || params.joins,
                 masters: masters.clone(),
                 // Simulated clients do not authenticate to the master.
-                access: members.map(|members| Access { closed: false, private: members.private, secret }),
+                access: members.map(|members| Access {
+                    closed: false,
+                    private: members.private,
+                    requires_encryption: params.requires_encryption,
+                    secret,
+                }),
+                encryption: params.encryption,
             })
         }
     }
@@ -173,6 +179,8 @@ impl World {
                 accepts_backup: false,
                 rack: None,
                 joins: false,
+                encryption: state.encryption_of(&name),
+                requires_encryption: state.options.members.is_some_and(|members| members.requires_encryption),
                 is_ready: false,
                 wake: None,
                 timer_number: 0,
@@ -443,9 +451,10 @@ impl World {
             return;
         }
         self.notify_end_observers(index);
+        let name = self.lock().nodes[usize::from(index)].name.clone();
+        let wants_restart = self.inspect(&name, Chunkserver::wants_restart) == Some(true);
         let mut guard = self.lock();
         let state = &mut *guard;
-        let name = state.nodes[usize::from(index)].name.clone();
         let verb = if failed { "fails" } else { "ends" };
         state.trace.line(now, &name, format_args!("! {verb}: {reason}"));
         if let Some(recorder) = &mut state.trace.recorder {
@@ -455,6 +464,10 @@ impl World {
             state.failures.push((name.to_string(), state.nodes[usize::from(index)].process, reason.clone()));
         }
         state.end_process(now, index, NodeState::Halted { reason, failed }, false);
+        drop(guard);
+        if wants_restart && !failed {
+            self.start_process(index);
+        }
     }
 }
 

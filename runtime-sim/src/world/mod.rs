@@ -1,6 +1,7 @@
 //! The simulated world, and the handle to it that tests, checkers and the simulator's own tasks use.
 
 mod disks;
+mod encryption;
 mod lifecycle;
 mod links;
 mod observers;
@@ -89,6 +90,8 @@ pub(crate) struct State {
     pub(crate) stopping: bool,
     /// Nodes that have reached their crash points, and whether they lose power.
     pub(crate) due_crashes: Vec<(NodeIndex, bool)>,
+    /// See [`World::set_encryption`].
+    encryption: BTreeMap<String, Option<cairn_core::message::Encryption>>,
     /// The number of inputs that all state machines have handled.
     pub(crate) inputs: u64,
     /// Whether the run is ending because it exceeded a limit.
@@ -175,6 +178,7 @@ impl World {
             watches_effects: false,
             stopping: false,
             due_crashes: Vec::new(),
+            encryption: BTreeMap::new(),
             inputs: 0,
             limit_exceeded: false,
             next_call: 0,

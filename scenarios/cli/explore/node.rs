@@ -58,6 +58,7 @@ impl MachineFactory {
             joins: false,
             masters: Vec::new(),
             access: None,
+            encryption: None,
         })
     }
 
@@ -87,6 +88,7 @@ impl MachineFactory {
             media: Vec::new(),
             certified: None,
             closed: false,
+            encryption: Vec::new(),
         })
         // The round trips of paged reports would multiply the states, and locations are not explored.
         .without_paged_reports()

@@ -69,6 +69,7 @@ impl Host {
             joins: files.is_empty(),
             masters: Vec::new(),
             access: None,
+            encryption: None,
         });
         network.schedule(POLL_INTERVAL, Event::Poll(index, 0));
         Host {

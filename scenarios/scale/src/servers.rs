@@ -173,6 +173,8 @@ impl Server {
             condition: Some(VolumeCondition::Good),
             quarantine_bytes: 0,
             medium: Some(Medium::Hdd),
+            encryption: None,
+            compression_saved_bytes: 0,
         };
         (0..DISKS).map(status).collect()
     }

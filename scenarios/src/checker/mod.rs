@@ -67,6 +67,7 @@ pub(crate) fn watch(cluster: &Cluster, violations: &Violations) {
     one_log::watch(cluster, violations);
     one_primary::watch(cluster, violations);
     placement::watch(cluster, violations);
+    plain_disks::watch(cluster, violations);
     primary_leases::watch(cluster, violations);
     durable_votes::watch(cluster, violations);
     purges::watch(cluster, violations);

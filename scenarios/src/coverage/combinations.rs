@@ -18,6 +18,7 @@ const SEVERAL_MASTERS_FAULTS: &str =
 /// All other faults: those of plans, of hosts, and of final phases.
 const GENERAL_FAULTS: &str = "add-server bad-link bad-sector block-data-port change-rack complaint crash-point cut \
     disk-errors drain drift failed-volume-sync flip full-disk garble hung-disk intruder isolate jump kill \
+    locked-disk \
     long-pause-client long-pause-master long-pause-server lose-server misdirect omits outage pause \
     pause-all-masters power-cut remove repeat-call repeats replay reset slow-disk slow-node split stall \
     stuck-list stuck-sync volume-away wipe wrong-time zombie \

@@ -183,6 +183,7 @@ impl Fault {
             Fault::StuckSync { names: true, .. } => lasting(format!("directory syncs hang on {node}")),
             Fault::StuckSync { .. } => lasting(format!("disk syncs hang on {node}")),
             Fault::HungDisk { .. } => lasting(format!("a volume of {node} hangs")),
+            Fault::LockedDisk { .. } => lasting(format!("volumes of {node} lose their key")),
             Fault::StuckList { .. } => lasting(format!("every second directory listing hangs on {node}")),
             Fault::DiskErrors {
                 read_per_million, write_per_million, sync_per_million, chunks_only, ..

@@ -1,11 +1,12 @@
-//! Injects disk faults: errors, full disks, hangs and slowness.
+//! Injects disk faults: errors, full disks, hangs, missing keys and slowness.
 
 use runtime_sim::DiskFaults;
 
 use super::{Undo, on_end};
 use crate::cluster::Cluster;
 use crate::cluster::control::{
-    had_disk_errors, hang_lists, hide_volume, normal, restore_disks, set_all_volumes, set_normal, set_volume,
+    force_restart, had_disk_errors, hang_lists, hide_volume, normal, restore_disks, set_all_volumes,
+    set_normal, set_volume,
 };
 use crate::plan::Fault;
 
@@ -36,6 +37,13 @@ pub(super) fn inject(fault: &Fault, cluster: &Cluster) -> Undo {
         Fault::FailedVolumeSync { .. } => DiskFaults { failing_volume_syncs: true, ..normal },
         Fault::VolumeAway { .. } => return volume_away(cluster, node),
         Fault::HungDisk { .. } => return hang_volume(cluster, node),
+        Fault::LockedDisk { volumes, restarts, .. } => {
+            let undo = lock_volumes(cluster, node.clone(), *volumes)?;
+            if *restarts {
+                force_restart(cluster, &node);
+            }
+            return Some(undo);
+        }
         Fault::StuckList { .. } => {
             hang_lists(cluster, &node, true);
             return on_end(move |cluster| hang_lists(cluster, &node, false));
@@ -91,6 +99,23 @@ fn hang_volume(cluster: &Cluster, node: String) -> Undo {
     let set = move |cluster: &Cluster, hung| {
         let faults = cluster.world.disk_faults(&node, volume);
         cluster.world.set_disk_faults(&node, volume, DiskFaults { hung, ..faults });
+    };
+    set(cluster, true);
+    on_end(move |cluster| set(cluster, false))
+}
+
+fn lock_volumes(cluster: &Cluster, node: String, mask: u8) -> Undo {
+    if !cluster.shape.encrypted {
+        return None;
+    }
+    let all = 0..cluster.volumes(&node);
+    let is_chosen = move |volume: &u16| mask >> (volume % 8) & 1 != 0;
+    let locks_all = !all.clone().any(|volume| is_chosen(&volume));
+    let set = move |cluster: &Cluster, locked| {
+        for volume in all.clone().filter(|volume| locks_all || is_chosen(volume)) {
+            let faults = cluster.world.disk_faults(&node, volume);
+            cluster.world.set_disk_faults(&node, volume, DiskFaults { locked, ..faults });
+        }
     };
     set(cluster, true);
     on_end(move |cluster| set(cluster, false))

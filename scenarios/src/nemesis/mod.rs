@@ -123,6 +123,7 @@ impl Fault {
             | Fault::UnnamedCopy { .. }
             | Fault::StuckSync { .. }
             | Fault::HungDisk { .. }
+            | Fault::LockedDisk { .. }
             | Fault::StuckList { .. } => disk::inject(self, cluster),
         }
     }

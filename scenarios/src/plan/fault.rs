@@ -288,6 +288,14 @@ pub enum Fault {
     },
     /// One volume completes no operation: the one with the cue's chunk, or else the first.
     HungDisk { target: Target },
+    /// Encrypted volumes lose their key.
+    LockedDisk {
+        target: Target,
+        /// A bit for each volume. If none of the node's volumes has its bit set, all are locked.
+        volumes: u8,
+        /// Whether the node then restarts.
+        restarts: bool,
+    },
     /// The result of every second directory listing is delayed.
     StuckList { target: Target },
     /// Disk operations fail.
@@ -387,6 +395,7 @@ macro_rules! targets_of {
             | Fault::Remove { target, .. }
             | Fault::StuckSync { target, .. }
             | Fault::HungDisk { target }
+            | Fault::LockedDisk { target, .. }
             | Fault::StuckList { target }
             | Fault::CrashPoint { target, .. } => vec![target],
         }

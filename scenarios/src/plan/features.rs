@@ -49,11 +49,13 @@ pub enum Feature {
     ShippedTimeouts,
     /// The attempts include mirrors.
     Mirror,
+    /// The disks are encrypted. A secure cluster requires that.
+    Encryption,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 23] = [
+    pub const EACH: [(Feature, &str); 24] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -77,6 +79,7 @@ impl Feature {
         (Feature::SharedFile, "shared-file"),
         (Feature::ShippedTimeouts, "shipped-timeouts"),
         (Feature::Mirror, "mirror"),
+        (Feature::Encryption, "encryption"),
     ];
 }
 
@@ -180,6 +183,7 @@ impl Plan {
             Feature::ThreeMasters => self.shape.masters == 3,
             Feature::FiveMasters => self.shape.masters == 5,
             Feature::Secure => self.shape.members.is_some(),
+            Feature::Encryption => self.shape.encrypted,
             Feature::OrdinaryUsers => self.ordinary_users,
             Feature::ErasureCoding => {
                 self.has_fault(|fault| matches!(fault, Fault::SetClass { cold: true, .. }))

@@ -4,6 +4,7 @@
 mod classes;
 mod cold;
 mod cue;
+mod encryption;
 mod fault;
 mod features;
 mod file;
@@ -361,6 +362,7 @@ impl Plan {
                 _ => {}
             }
         }
+        encryption::draw(self, is_calm);
         // Last, because the hosts work until the last fault has ended.
         let ends_ms = if self.small { chaos_ms } else { self.faults_end_ms().clamp(chaos_ms, CHAOS_MS) };
         hosts::draw(&mut Rng::stream(seed, "hosts"), choices, &mut self.injections, ends_ms);

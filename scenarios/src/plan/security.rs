@@ -8,7 +8,7 @@ use crate::plan::{Fault, Target};
 
 /// Makes the cluster secure, with token keys that rotate every few seconds.
 pub(super) fn draw(rng: &mut Rng, shape: &mut Shape) {
-    shape.members = Some(MembersShape { private: rng.chance(1, 3) });
+    shape.members = Some(MembersShape { private: rng.chance(1, 3), requires_encryption: false });
     shape.master.token_key_ms = 2_000 + rng.below(8_000);
 }
 

@@ -50,6 +50,9 @@ pub struct Shape {
     /// Set for a secure cluster, whose chunkservers require an access token from the master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<MembersShape>,
+    /// Whether the disks of all masters and chunkservers are encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
     /// The state machines' limits that are lower than in production, by name. If absent, they are
     /// [`small_limits`].
     #[serde(default = "small_limits", skip_serializing_if = "are_small_limits")]
@@ -89,6 +92,9 @@ impl ClientHost {
 pub struct MembersShape {
     /// Whether tokens must travel encrypted.
     pub private: bool,
+    /// Whether the masters refuse plain disks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requires_encryption: bool,
 }
 
 fn one() -> usize {
@@ -140,6 +146,7 @@ impl Default for Shape {
             drift_ppm: 100,
             disk_slow_factor: 1,
             members: None,
+            encrypted: false,
             client_hosts: Vec::new(),
             limits: small_limits(),
             mix: Mix::default(),

@@ -14,7 +14,7 @@ const MAX_READ_TIME: Span = Span::from_ms(1_000);
 /// A secure cluster in one rack. A read sends many requests at once, and the master does not notice a hung
 /// chunkserver.
 fn secure_shape(servers: usize, private: bool) -> Shape {
-    let mut shape = Shape { members: Some(MembersShape { private }), ..shape() };
+    let mut shape = Shape { members: Some(MembersShape { private, requires_encryption: false }), ..shape() };
     shape.servers = vec![ServerShape::new(0, 1); servers];
     shape.master.cold_least_bytes = 4_096;
     shape.master.dead_after_ms = 600_000;

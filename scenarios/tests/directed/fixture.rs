@@ -130,6 +130,16 @@ pub(crate) fn content(number: u32, length: u64) -> Content {
 }
 
 impl Fixture {
+    pub(crate) async fn until_status(&self, description: &str, condition: impl Fn(&ClusterStatus) -> bool) {
+        for _ in 0..100 {
+            if condition(&self.status().await) {
+                return;
+            }
+            self.sleep_ms(200).await;
+        }
+        panic!("timed out waiting for: {description}; {:?}", self.status().await);
+    }
+
     pub(crate) fn violations(&self) -> &Violations {
         &self.violations
     }

@@ -10,16 +10,6 @@ fn set_hung(fixture: &Fixture, node: &str, hung: bool) {
     fixture.world.set_disk_faults(node, 0, DiskFaults { hung, ..fixture.world.disk_faults(node, 0) });
 }
 
-async fn until_status(fixture: &Fixture, description: &str, condition: impl Fn(&ClusterStatus) -> bool) {
-    for _ in 0..100 {
-        if condition(&fixture.status().await) {
-            return;
-        }
-        fixture.sleep_ms(200).await;
-    }
-    panic!("timed out waiting for: {description}; {:?}", fixture.status().await);
-}
-
 fn hung_volumes(status: &ClusterStatus) -> usize {
     let volumes = status.servers.iter().flat_map(|server| &server.volumes);
     volumes.filter(|volume| volume.condition == Some(VolumeCondition::Hung)).count()
@@ -47,9 +37,9 @@ fn hang_during_uploads(seed: u64, mut shape: Shape) {
                 && status.under_replicated == 0
                 && usable.sum::<u64>() >= 3 * status.chunks
         };
-        until_status(&fixture, "three replicas without the hung volume", is_repaired).await;
+        fixture.until_status("three replicas without the hung volume", is_repaired).await;
         set_hung(&fixture, &victim, false);
-        until_status(&fixture, "the volume is back", |status| hung_volumes(status) == 0).await;
+        fixture.until_status("the volume is back", |status| hung_volumes(status) == 0).await;
         fixture.expect(&path(1), content(1, 4 * CHUNK)).await;
         for number in 2..=4 {
             fixture.expect(&path(number), content(number, 2 * CHUNK)).await;
@@ -92,9 +82,9 @@ fn status_names_the_master_whose_disk_hangs() {
                     master(&client, MasterRequest::Mkdir { path: "/new".into(), parents: true, mode: 0o755 })
                         .await;
             });
-            until_status(&fixture, "the master is reported", |status| hung(status) == [victim.clone()]).await;
+            fixture.until_status("the master is reported", |status| hung(status) == [victim.clone()]).await;
             set_hung(&fixture, &victim, false);
-            until_status(&fixture, "the disk is back", |status| hung(status).is_empty()).await;
+            fixture.until_status("the disk is back", |status| hung(status).is_empty()).await;
         });
     }
 }

@@ -139,7 +139,8 @@ fn log_continues_after_losing_the_replica_with_unacknowledged_data() {
 
 #[test]
 fn append_succeeds_in_a_secure_cluster_after_a_replica_is_replaced() {
-    let mut secure = Shape { members: Some(MembersShape { private: false }), ..shape() };
+    let mut secure =
+        Shape { members: Some(MembersShape { private: false, requires_encryption: false }), ..shape() };
     // Keep the file's tail from being sealed.
     secure.chunkserver.tail_idle_ms = 60_000;
     for seed in 80..83 {

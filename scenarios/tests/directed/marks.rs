@@ -157,6 +157,8 @@ fn volumes(server: u64) -> Vec<VolumeStatus> {
         condition: None,
         quarantine_bytes: 0,
         medium: None,
+        encryption: None,
+        compression_saved_bytes: 0,
     }]
 }
 

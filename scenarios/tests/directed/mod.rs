@@ -5,6 +5,7 @@ mod cut_off;
 mod damage;
 mod degraded;
 mod duties;
+mod encryption;
 mod failover;
 mod fixture;
 mod guarantees;

@@ -6,6 +6,7 @@ mod cluster_summary;
 mod complete;
 mod connect;
 mod copy;
+mod exposure;
 mod interrupt;
 mod logs;
 mod modes;

@@ -55,6 +55,11 @@ impl Recoveries {
         self.volumes.is_empty()
     }
 
+    /// Returns whether a volume is being recovered, and has turned out to be formatted.
+    pub(super) fn has_read_identity(&self, volume: u16) -> bool {
+        self.volumes.get(&volume).is_some_and(|recovery| recovery.identity.is_some())
+    }
+
     /// Starts recovery by reading the identity of every volume.
     pub(super) fn start_recovery(&mut self, cx: &mut Context) {
         for volume in 0..cx.setup.volumes {

@@ -67,13 +67,14 @@ impl Replicas {
     }
 
     fn end_borrow(&mut self) {
-        self.totals = self.totals();
-        self.borrowed = None;
+        if let Some(replica) = self.borrowed.take().and_then(|chunk| self.all.get(&chunk)) {
+            self.totals.add(replica);
+        }
     }
 
     /// Returns the sums over all replicas, without visiting them.
     pub(crate) fn totals(&self) -> Totals {
-        let mut totals = self.totals;
+        let mut totals = self.totals.clone();
         if let Some(replica) = self.borrowed.and_then(|chunk| self.all.get(&chunk)) {
             totals.add(replica);
         }

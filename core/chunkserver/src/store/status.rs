@@ -38,7 +38,22 @@ impl Store {
 
     /// Returns a volume's current condition.
     pub(crate) fn condition(&self, cx: &Context, index: u16) -> VolumeCondition {
-        self.volumes[index].condition(self.available_bytes(cx, index))
+        self.condition_with(cx, index, self.available_bytes(cx, index))
+    }
+
+    fn condition_with(&self, cx: &Context, index: u16, available_bytes: u64) -> VolumeCondition {
+        match self.volumes[index].condition(available_bytes) {
+            VolumeCondition::Hung if cx.out.locks.is_locked(index) => VolumeCondition::Locked,
+            condition => condition,
+        }
+    }
+
+    /// Returns a lower bound of the space that a volume's file system saves by compressing the replicas.
+    pub(crate) fn compression_saved_bytes(&self, index: u16) -> u64 {
+        let volume = &self.volumes[index];
+        let Some((total, free)) = volume.space().filter(|_| volume.serves_reads()) else { return 0 };
+        let stored = self.replicas.totals().intact_bytes(index).saturating_add(volume.quarantined());
+        stored.saturating_sub(total.saturating_sub(free)).saturating_sub(volume.written())
     }
 
     /// Returns the status of each volume for the master. A volume whose identity could not be read has no id.
@@ -52,9 +67,11 @@ impl Store {
                     total_bytes: volume.space().map_or(0, |(total, _)| total),
                     free_bytes,
                     writable: volume.accepts_chunks() && free_bytes > 0,
-                    condition: Some(volume.condition(free_bytes)),
+                    condition: Some(self.condition_with(cx, index, free_bytes)),
                     quarantine_bytes: volume.quarantined(),
                     medium: cx.setup.media.get(usize::from(index)).copied().flatten(),
+                    encryption: cx.encryption(index),
+                    compression_saved_bytes: self.compression_saved_bytes(index),
                 }
             })
             .collect()

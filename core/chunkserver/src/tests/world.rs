@@ -81,6 +81,7 @@ pub(super) fn setup(node: usize, boot: u64, process: u64, config: &ChunkserverCo
         media: Vec::new(),
         certified: None,
         closed: false,
+        encryption: Vec::new(),
     }
 }
 

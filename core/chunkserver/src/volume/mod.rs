@@ -365,9 +365,9 @@ impl Volumes {
             (VolumeState::ReadOnly, text)
         } else {
             reached!("chunkserver.volume_failed");
-            let text = format!(
-                "volume {index}: {operation}: {error}; it is out of use until the chunkserver restarts"
-            );
+            let end =
+                if *error == DiskError::Locked { "the key returns" } else { "the chunkserver restarts" };
+            let text = format!("volume {index}: {operation}: {error}; it is out of use until {end}");
             (VolumeState::Failed, text)
         };
         cx.out.note(Level::Alarm, reason.clone());
@@ -375,6 +375,7 @@ impl Volumes {
         self[index].fault = match error {
             DiskError::ReadOnly(_) => VolumeCondition::ReadOnly,
             DiskError::Gone(_) => VolumeCondition::Missing,
+            DiskError::Locked => VolumeCondition::Locked,
             _ => VolumeCondition::Failed,
         };
         Some(still_serves_reads)

@@ -70,6 +70,7 @@ pub(crate) struct Refusal {
 }
 
 /// A chunkserver that wants to register.
+#[derive(Clone, Copy)]
 pub(crate) struct RegisteringServer<'a> {
     pub(crate) peer: &'a Peer,
     pub(crate) server: ServerId,
@@ -212,11 +213,22 @@ impl Access {
                 return None;
             }
         };
+        Some(self.reject_server(now, registering, reason))
+    }
+
+    /// Returns the rejection of a chunkserver for this reason.
+    pub(crate) fn reject_server(
+        &mut self,
+        now: Time,
+        registering: RegisteringServer<'_>,
+        reason: String,
+    ) -> Refusal {
+        let RegisteringServer { peer, server, address } = registering;
         // A rejected chunkserver retries about once a second until an operator intervenes.
         let is_due = self.should_log_rejection(now, server);
-        let action = format!(" Register {id} at {address}");
+        let action = format!(" Register {server} at {address}");
         let line = if is_due { self.audit_rejection(peer, &action, &reason) } else { None };
-        Some(Refusal { reason, line })
+        Refusal { reason, line }
     }
 
     /// Returns whether peer messages on this connection are accepted as a master's. A master that would serve

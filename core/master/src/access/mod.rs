@@ -58,6 +58,11 @@ impl Access {
         self.authority.is_some()
     }
 
+    /// Returns whether all data directories must be encrypted at rest.
+    pub(super) fn requires_encryption(&self) -> bool {
+        self.authority.as_ref().is_some_and(|authority| authority.requires_encryption)
+    }
+
     /// Returns whether the cluster is secure, so that only authenticated principals are served.
     pub(super) fn is_closed(&self) -> bool {
         self.authority.as_ref().is_some_and(|authority| authority.closed)

@@ -3,6 +3,7 @@
 
 pub(super) mod budget;
 pub(super) mod candidates;
+pub(super) mod encryption;
 pub(super) mod features;
 pub(super) mod placement;
 mod pool;

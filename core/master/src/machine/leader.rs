@@ -3,6 +3,7 @@
 use crate::balance::Balancer;
 use crate::class_progress::AwaitedTails;
 use crate::class_scan::ClassScan;
+use crate::cluster::encryption::InheritedGrants;
 use crate::compaction::Compaction;
 use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
@@ -37,6 +38,7 @@ pub(crate) struct LeaderState {
     pub(crate) balancer: Balancer,
     pub(crate) deletion: ReplicaDeletion,
     pub(crate) tails: OpenTails,
+    pub(crate) inherited_grants: InheritedGrants,
     pub(crate) seals: Seals,
     pub(crate) snapshots: SnapshotJobs,
     pub(crate) diffs: Diffs,

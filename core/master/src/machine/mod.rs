@@ -49,9 +49,18 @@ impl Machine for Master {
         }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
+        if self.cx.access.requires_encryption()
+            && !self.raft.encryption.own.unwrap_or_default().is_encrypted()
+        {
+            let reason = "`require_encryption` is set, but this master's data directory is not encrypted: rebuild \
+                it in an encrypted one, or set `encryption_declared` if its disk encrypts by other means";
+            return self.fail(reason.into(), effects);
+        }
         let earlier_effects = effects.as_slice().len();
-        if let Input::DiskDone { op, .. } = &input {
-            self.raft.hung_disks.on_completed(*op);
+        if let Input::DiskDone { op, result } = &input
+            && !self.raft.hung_disks.is_final_result(*op, result)
+        {
+            return;
         }
         self.raft.wake_up(now);
         // After a stall, the old key must neither sign a token nor be sent with a new lifetime.
@@ -81,6 +90,7 @@ impl Machine for Master {
                 let ready = self.raft.hung_disks.health().and(ready);
                 let mut metrics = self.report().metrics();
                 self.raft.hung_disks.add_metrics(&mut metrics);
+                self.raft.encryption.add_metrics(self.cx.access.requires_encryption(), &mut metrics);
                 effects.reply(call, MasterCallReply::Metrics { metrics, ready });
             }
             Input::Call { request: MasterCall::Shutdown, .. } => self.on_shutdown(effects),
@@ -90,6 +100,9 @@ impl Machine for Master {
             }
             Input::Call { request: MasterCall::FileOverwritten(name), .. } => {
                 self.salvage_and_halt(format!("{name} was overwritten while the master ran"), effects);
+            }
+            Input::Call { request: MasterCall::Encryption(state), .. } => {
+                self.raft.encryption.own = Some(state)
             }
             Input::PeerAuthenticated { peer, by } => self.cx.access.on_authenticated(peer, by),
             Input::PeerLost { peer } => self.on_peer_lost(&peer, effects),
@@ -178,8 +191,8 @@ impl Master {
                 });
             }
             Message::Masters(_) => {
-                let reason = "it is not a master of this secure cluster, or its `secure` and `data_plane` \
-            settings differ";
+                let reason = "it is not a master of this secure cluster, or its `secure`, `data_plane` \
+            and `require_encryption` settings differ";
                 audit(
                     self.cx.access.audit_rejection(&from, " a Raft message to this master", reason),
                     effects,
@@ -275,6 +288,9 @@ impl Master {
         self.leader.short_chunks.step(&self.cx, &self.leader.seals);
         if is_trusted {
             self.run(effects, |master, out| master.leader.tails.scan_tails(&master.cx, &master.cluster, out));
+            self.run(effects, |master, out| {
+                master.leader.inherited_grants.seal_unverified(&master.cx, &master.cluster, out)
+            });
         }
         if self.cx.grace_is_over() && is_trusted {
             // This waits until all stripes are assessed, and the steps below queue more of them.

@@ -6,7 +6,7 @@ use alloc::string::String;
 use super::events::audit;
 use crate::access::tokens::HeartbeatNumbers;
 use crate::access::{Refusal, RegisteringServer};
-use crate::cluster::features;
+use crate::cluster::{encryption, features};
 use crate::context::{Context, Phase};
 use crate::history::HistoryEnv;
 use crate::locations::{BlockReportPart, PageOutcome, is_base};
@@ -608,8 +608,11 @@ impl Master {
             server: registration.server,
             address: &registration.address,
         };
-        let Refusal { reason, line } =
-            self.cx.access.check_server_admission(catalog, now, self.cx.wall.at(now), registering)?;
+        let refusal = self.cx.access.check_server_admission(catalog, now, self.cx.wall.at(now), registering);
+        let Refusal { reason, line } = refusal.or_else(|| {
+            let reason = encryption::has_plain_volume(&self.cx, registration)?;
+            Some(self.cx.access.reject_server(now, registering, reason))
+        })?;
         audit(line, effects);
         Some(reason)
     }

@@ -232,6 +232,7 @@ impl RaftNode {
             }
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
             PeerMessage::DiskHung => self.hung_disks.on_report(view.now, from),
+            PeerMessage::Encryption(state) => self.encryption.on_report(view.now, from, state),
             PeerMessage::SigningKey(key) if from == self.consensus.raft_status().leader => {
                 self.leaders_key = Some(key)
             }

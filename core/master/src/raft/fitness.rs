@@ -192,6 +192,11 @@ impl RaftNode {
             if self.hung_disks.is_hung() && self.level_of(*master) >= Some(levels::HUNG_DISKS) {
                 self.send_to(view, *master, PeerMessage::DiskHung, out);
             }
+            if let Some(own) = self.encryption.own
+                && self.level_of(*master) >= Some(levels::ENCRYPTION_REPORTS)
+            {
+                self.send_to(view, *master, PeerMessage::Encryption(own), out);
+            }
             if leads && let Some(key) = self.leaders_key.clone() {
                 self.send_to(view, *master, PeerMessage::SigningKey(key), out);
             }

@@ -6,6 +6,8 @@ use alloc::format;
 use alloc::string::String;
 
 use crate::MasterEffects;
+use cairn_core_types::disk::DiskResult;
+use cairn_core_types::disk_lock::DiskLocks;
 use cairn_core_types::disk_watch::{DiskWatch, TICK_INTERVAL};
 use cairn_core_types::id::OpId;
 use cairn_core_types::machine::{Effect, Level};
@@ -22,6 +24,8 @@ const VOLUME: u16 = 0;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HungDisks {
     watch: DiskWatch,
+    /// A locked directory delays operations, and so counts as a disk that hangs.
+    pub(crate) locks: DiskLocks,
     next_tick: Time,
     is_hung: bool,
     /// Until when the report of each other master is valid.
@@ -37,12 +41,19 @@ impl HungDisks {
                     self.next_tick = now + TICK_INTERVAL;
                 }
                 self.watch.begin(*op, request);
+                self.locks.begin(*op, request);
             }
         }
     }
 
-    pub(crate) fn on_completed(&mut self, op: OpId) {
+    /// Returns whether this result ends its operation. If the directory is locked, the operation is repeated.
+    pub(crate) fn is_final_result(&mut self, op: OpId, result: &DiskResult) -> bool {
+        if self.locks.hold_if_locked(op, result).is_some() {
+            reached!("master.directory_locked");
+            return false;
+        }
         self.watch.end(op);
+        true
     }
 
     pub(crate) fn next_wake(&self) -> Option<Time> {
@@ -55,6 +66,9 @@ impl HungDisks {
         }
         self.next_tick = now + TICK_INTERVAL;
         self.watch.tick();
+        for (op, request) in self.locks.take_due() {
+            effects.push(Effect::Disk { op, request });
+        }
         if !self.is_hung && self.watch.is_overdue(VOLUME, timeout) {
             reached!("master.disk_hung");
             self.is_hung = true;
@@ -76,6 +90,9 @@ impl HungDisks {
     }
 
     fn description(&self) -> String {
+        if self.locks.is_locked(VOLUME) {
+            return "the directory of this master is locked, and intact: supply its encryption key".into();
+        }
         format!(
             "the disk of this master hangs: an operation has not completed for {} s. This master logs no \
             change until the disk responds; check the disk and the kernel's log",

@@ -360,6 +360,7 @@ impl RaftNode {
             full: view.log.is_full(),
             hung: self.hung_disks.is_hung(),
             feature_level: Some(levels::LATEST),
+            encryption: self.encryption.own,
         };
         if !view.catalog.was_ever_replicated() {
             return Vec::from([own]);
@@ -395,6 +396,11 @@ impl RaftNode {
                 own.feature_level
             } else {
                 self.level_of(*master)
+            },
+            encryption: if *master == self.membership.me {
+                own.encryption
+            } else {
+                self.encryption.of_other(view.now, *master)
             },
         });
         seats.collect()

@@ -12,7 +12,7 @@ use super::peers::PeerStatus;
 use cairn_core_types::access::SigningKey;
 use cairn_core_types::codec;
 use cairn_core_types::id::{Address, ClusterId};
-use cairn_core_types::message::LogPosition;
+use cairn_core_types::message::{Encryption, LogPosition};
 use cairn_core_types::time::UnixMs;
 use cairn_core_types::wire::control::MAX_CONTROL_BYTES;
 
@@ -86,6 +86,8 @@ pub(super) enum PeerMessage {
     DiskHung,
     /// The sender has a checkpoint to write. The number grows with its progress. Requires level 9.
     CheckpointProgress(u64),
+    /// The encryption of the sender's directory. Requires level 9.
+    Encryption(Encryption),
 }
 
 impl Envelope {
@@ -159,6 +161,7 @@ mod tests {
             Just(PeerMessage::Replaced),
             Just(PeerMessage::Electable),
             Just(PeerMessage::DiskHung),
+            Just(PeerMessage::Encryption(Encryption::default())),
             any::<(u64, [u8; 32])>().prop_map(|(number, key)| PeerMessage::SigningKey((
                 number,
                 cairn_core_types::access::Secret(key)

@@ -14,6 +14,7 @@ mod checkpoint_reports;
 mod diagnosis;
 mod disk_health;
 mod dispatch;
+mod encryption;
 mod fitness;
 mod hung_disks;
 mod members;
@@ -86,6 +87,7 @@ pub(super) struct RaftNode {
     startup: StartupQuorum,
     pub(super) callers: FitnessTracker,
     pub(super) hung_disks: HungDisks,
+    pub(super) encryption: encryption::DirectoryEncryption,
     checkpoint_reports: checkpoint_reports::CheckpointReports,
     split_brain_state: SplitBrain,
     age: Age,
@@ -126,6 +128,7 @@ impl RaftNode {
             startup: StartupQuorum::new(seed),
             callers: FitnessTracker::default(),
             hung_disks: HungDisks::default(),
+            encryption: Default::default(),
             checkpoint_reports: Default::default(),
             split_brain_state: SplitBrain::default(),
             age: Age::default(),

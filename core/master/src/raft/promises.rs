@@ -35,6 +35,7 @@ impl RaftNode {
             startup: _,
             callers: _,
             hung_disks: _,
+            encryption: _,
             checkpoint_reports: _,
             split_brain_state: _,
             age: _,

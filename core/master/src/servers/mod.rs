@@ -125,21 +125,26 @@ impl Server {
 
     /// Returns whether one of its disks is unreadable.
     pub(super) fn has_unreadable_disk(&self) -> bool {
-        use VolumeCondition::{Failed, Hung, Missing, Starting};
-        self.volumes.iter().any(|volume| matches!(volume.condition, Some(Failed | Hung | Missing | Starting)))
+        use VolumeCondition::{Failed, Hung, Locked, Missing, Starting};
+        self.volumes
+            .iter()
+            .any(|volume| matches!(volume.condition, Some(Failed | Hung | Locked | Missing | Starting)))
     }
 
-    /// Returns whether one of its disks hangs. It reports the replicas on that disk only when the disk
-    /// responds again.
+    /// Returns whether one of its disks hangs or is locked. It reports the replicas on that disk only when
+    /// the disk responds again.
     pub(super) fn has_hung_disk(&self) -> bool {
-        self.volumes.iter().any(|volume| volume.condition == Some(VolumeCondition::Hung))
+        self.volumes
+            .iter()
+            .any(|volume| matches!(volume.condition, Some(VolumeCondition::Hung | VolumeCondition::Locked)))
     }
 
-    /// Returns whether one of its volumes has failed, hangs, is missing or has become read-only.
+    /// Returns whether one of its volumes has failed, hangs, is locked or missing, or has become read-only.
     pub(super) fn is_volume_unusable(&self, id: VolumeId) -> bool {
-        use VolumeCondition::{Failed, Hung, Missing, ReadOnly};
+        use VolumeCondition::{Failed, Hung, Locked, Missing, ReadOnly};
         self.volumes.iter().any(|volume| {
-            volume.volume == id && matches!(volume.condition, Some(Failed | Hung | Missing | ReadOnly))
+            volume.volume == id
+                && matches!(volume.condition, Some(Failed | Hung | Locked | Missing | ReadOnly))
         })
     }
 

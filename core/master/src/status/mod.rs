@@ -157,6 +157,7 @@ impl Report<'_> {
             stuck_tails: Vec::new(),
             feature_level: Some(self.cx.catalog.rules().level),
             awaits_finish_restore,
+            requires_encryption: self.cx.access.requires_encryption(),
         }
     }
 

@@ -23,7 +23,12 @@ fn sorted(places: impl IntoIterator<Item = ServerId>) -> Vec<u64> {
 /// Gives the cluster a certificate authority, and registers each server again with a certificate.
 fn add_authority(f: &mut Fixture, can_decode: impl Fn(u64) -> bool) {
     let cx = &mut f.rig.master.cx;
-    cx.access = Access::new(Some(access::Access { closed: false, private: false, secret: SECRET }));
+    cx.access = Access::new(Some(access::Access {
+        closed: false,
+        private: false,
+        secret: SECRET,
+        requires_encryption: false,
+    }));
     cx.access.begin_keys(f.rig.now, 1, Span::from_ms(60_000));
     for n in f.servers() {
         f.rig.authenticate(n, Proof { role: Role::Server, name: ServerId(n).to_string(), joined: 0 });

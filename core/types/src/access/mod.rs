@@ -61,6 +61,8 @@ pub struct Access {
     pub closed: bool,
     /// Whether chunk data is encrypted in transit.
     pub private: bool,
+    /// Whether the directories of all masters and chunkservers must be encrypted at rest.
+    pub requires_encryption: bool,
     /// Fresh random bytes from which the token keys are derived.
     pub secret: Secret,
 }
@@ -77,7 +79,8 @@ impl Access {
             (true, false) => "closed master",
             (true, true) => "closed and private master",
         };
-        Proof { role: Role::Master, name: name.into(), joined: 0 }
+        let prefix = if self.requires_encryption { "encrypted, " } else { "" };
+        Proof { role: Role::Master, name: [prefix, name].concat(), joined: 0 }
     }
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Role;
 use crate::id::{Address, ChunkId, ClusterId, ServerId, VolumeId};
-use crate::message::{ColdStatus, FaultTolerance, GroupPlan, GroupProblem, StorageClass};
+use crate::message::{ColdStatus, Encryption, FaultTolerance, GroupPlan, GroupProblem, StorageClass};
 use crate::time::UnixMs;
 
 /// A summary of the cluster's state.
@@ -129,6 +129,8 @@ pub struct ClusterStatus {
     pub stuck_tails: Vec<super::StuckTail>,
     /// The feature level of the log, or `None` if the master does not report it.
     pub feature_level: Option<u32>,
+    /// Whether the masters refuse directories that are not encrypted at rest.
+    pub requires_encryption: bool,
 }
 
 impl ClusterStatus {
@@ -263,6 +265,8 @@ pub struct MasterStatus {
     pub hung: bool,
     /// The highest feature level that it supports, if the leader knows and reports it.
     pub feature_level: Option<u32>,
+    /// The encryption of its directory, if the leader knows and reports it.
+    pub encryption: Option<Encryption>,
 }
 
 /// One chunkserver's state.
@@ -361,6 +365,10 @@ pub struct VolumeStatus {
     pub quarantine_bytes: u64,
     /// The storage medium, or `None` if the chunkserver does not report it.
     pub medium: Option<Medium>,
+    /// The encryption of the volume, or `None` if the chunkserver does not know or report it.
+    pub encryption: Option<Encryption>,
+    /// By how much the replicas are larger than all that the file system stores, because it compresses them.
+    pub compression_saved_bytes: u64,
 }
 
 /// The storage medium of a volume.
@@ -407,6 +415,8 @@ pub enum VolumeCondition {
     Failed,
     /// Out of service because its disk does not complete operations. It returns when the disk responds.
     Hung,
+    /// Out of service because its encryption key is missing. It returns when the key does.
+    Locked,
 }
 
 /// A problem that `fsck` found with a chunk.

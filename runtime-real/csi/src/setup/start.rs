@@ -4,19 +4,37 @@
 use std::fs::Permissions;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cairn_trust::{Authority, Identity, RootInvitation};
 use runtime_real::config::ChunkserverOptions;
 use runtime_real::daemon::{CA_FILE, ChunkserverDaemon, IDENTITY, MasterDaemon, ROOT_INVITATION};
+use runtime_real::encryption::{EncryptionSettings, IfBlank};
 
 use super::cluster::now;
 use super::records::{CLUSTER, INVITATION, Records, authority_in, root_secret_in};
 
 /// How long root's invitation is valid after a master has started.
 const ROOT_INVITATION_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Unlocks a pod's disk, or encrypts a new one if there is a key. Returns the data directory.
+///
+/// The root of a file system can't be encrypted, so encrypted data is in a subdirectory. What the disk holds
+/// decides, not the settings: a key that is added or removed must never make a used disk look blank.
+pub(super) async fn unlock(disk: &Path, key_file: Option<&Path>) -> Result<PathBuf> {
+    let encrypted = disk.join("encrypted");
+    let has_plain_data = [CA_FILE, IDENTITY].iter().any(|name| disk.join(name).exists());
+    if has_plain_data || key_file.is_none() && !encrypted.exists() {
+        return Ok(disk.to_owned());
+    }
+    std::fs::create_dir_all(&encrypted).with_context(|| format!("can't create {}", encrypted.display()))?;
+    let encryption_key_file = key_file.map(Path::to_owned).unwrap_or_default();
+    let options = ChunkserverOptions { encryption_key_file, ..Default::default() };
+    EncryptionSettings::of_chunkserver(&options)?.unlock(&[&encrypted], IfBlank::Encrypt).await?;
+    Ok(encrypted)
+}
 
 /// Makes the key files private again. The kubelet opens all files to the pod's `fsGroup`, and the daemons
 /// refuse a key that others can read.

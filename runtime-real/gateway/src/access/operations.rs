@@ -6,6 +6,7 @@ use s3s::dto::ObjectCannedACL;
 use super::actions::*;
 use super::scope::Right;
 use crate::conditions::Conditions;
+use crate::encryption::Sse;
 
 /// How the gateway handles a call once its action is permitted.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -185,6 +186,13 @@ static OPERATIONS: &[Operation] = &[
     ),
 ];
 
+/// These take precedence in a cluster that requires encryption.
+static ENCRYPTION_OPERATIONS: &[Operation] = &[
+    served("GetBucketEncryption", Action::describes("GetEncryptionConfiguration")),
+    served("PutBucketEncryption", Action::administers("PutEncryptionConfiguration")),
+    served("DeleteBucketEncryption", Action::administers("PutEncryptionConfiguration")),
+];
+
 impl Operation {
     const fn with(self, conditional: &'static [Conditional]) -> Operation {
         Operation { conditional, ..self }
@@ -192,6 +200,11 @@ impl Operation {
 
     pub(crate) fn named(name: &str) -> &'static Operation {
         OPERATIONS.iter().find(|operation| operation.name == name).unwrap_or(&UNSUPPORTED)
+    }
+
+    pub(crate) fn named_with(name: &str, sse: Sse) -> &'static Operation {
+        let preferred = if sse == Sse::Guaranteed { ENCRYPTION_OPERATIONS } else { &[] };
+        preferred.iter().find(|operation| operation.name == name).unwrap_or_else(|| Operation::named(name))
     }
 
     /// Returns the action that decides as whom a request runs.
@@ -208,8 +221,11 @@ impl Operation {
 
 /// Returns the actions that a bucket's policy governs.
 pub(crate) fn in_policies() -> impl Iterator<Item = Action> {
-    let governed =
-        OPERATIONS.iter().map(|operation| operation.action).filter(|action| action.needs != Needs::Key);
+    let governed = OPERATIONS
+        .iter()
+        .chain(ENCRYPTION_OPERATIONS)
+        .map(|operation| operation.action)
+        .filter(|action| action.needs != Needs::Key);
     governed.flat_map(|action| {
         std::iter::once(action).chain(Some(action.on_version()).filter(|versioned| *versioned != action))
     })
@@ -226,8 +242,12 @@ mod tests {
         let mut implemented: Vec<&str> = words.filter_map(|word| word.strip_suffix("Input")).collect();
         // `s3s` passes a form to the handler of `PutObject`.
         implemented.push("PostObject");
-        let is_served =
-            |call| matches!(Operation::named(call).handling, Handling::Serve | Handling::ServePerKey);
+        let is_served = |call| {
+            matches!(
+                Operation::named_with(call, Sse::Guaranteed).handling,
+                Handling::Serve | Handling::ServePerKey
+            )
+        };
         for call in &implemented {
             assert!(is_served(call), "{call} has no action");
         }

@@ -1,6 +1,7 @@
 //! Per-request data for the access log: an id that also appears in the response, the user, and the reason for
 //! a rejection. Also applies the final corrections to each response.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -9,6 +10,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use cairn_client::node::conn_limit::Slot;
 use s3s::{Body, HttpResponse};
 
+use crate::encryption;
 use crate::ids::random_string;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -23,6 +25,8 @@ pub(crate) struct LoggedRequest {
     user: Mutex<Option<String>>,
     /// When the last bytes of the body arrived.
     last_progress: Mutex<Instant>,
+    /// Whether a successful response says that the object is encrypted.
+    reports_encryption: AtomicBool,
 }
 
 /// The full URL of the stored object, for the response.
@@ -40,7 +44,13 @@ fn set<T>(mutex: &Mutex<T>, value: T) {
 impl LoggedRequest {
     pub(crate) fn new(slot: Option<Arc<Slot>>) -> LoggedRequest {
         let id = random_string(16).unwrap_or_else(|_| "UNNUMBERED".into());
-        LoggedRequest { id, slot, user: Mutex::default(), last_progress: Mutex::new(Instant::now()) }
+        LoggedRequest {
+            id,
+            slot,
+            user: Mutex::default(),
+            last_progress: Mutex::new(Instant::now()),
+            reports_encryption: false.into(),
+        }
     }
 
     pub(crate) fn set_user(&self, user: &str) {
@@ -55,6 +65,10 @@ impl LoggedRequest {
     /// Whether the request was signed with an access key.
     pub(crate) fn has_key(&self) -> bool {
         self.user.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    pub(crate) fn report_encryption(&self) {
+        self.reports_encryption.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn record_progress(&self) {
@@ -85,6 +99,9 @@ impl LoggedRequest {
             *response.body_mut() = text.into();
         }
         if response.status().as_u16() < 400 {
+            if self.reports_encryption.load(Ordering::Relaxed) {
+                response.headers_mut().insert(encryption::HEADER, encryption::AES256);
+            }
             return None;
         }
         let text = String::from_utf8(response.body().bytes()?.into()).ok()?;

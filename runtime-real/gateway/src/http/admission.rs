@@ -18,6 +18,7 @@ use crate::access::{Caller, User};
 use crate::checks::pairs;
 use crate::conditions::Conditions;
 use crate::disconnects::Change;
+use crate::encryption::{self, Sse};
 use crate::errors::{bucket_exists, custom};
 use crate::store::Store;
 
@@ -47,7 +48,8 @@ impl S3Access for Admission {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let [prefix, delimiter, upload, version] =
             authorization_params(request.uri().query().unwrap_or_default())?;
-        let operation = Operation::named(request.s3_op().name());
+        let sse = request.extensions_mut().get().copied().unwrap_or_default();
+        let operation = Operation::named_with(request.s3_op().name(), sse);
         let change: Change = request.extensions_mut().get().cloned().unwrap_or_default();
         let store = Store { change: change.clone(), ..self.store.clone() };
         let caller = Caller::new(store, self.requester(request).await?, operation, upload);
@@ -89,6 +91,8 @@ impl S3Access for Admission {
             }
             Handling::Reject => return Err(s3_error!(NotImplemented, "{call} is not supported")),
         }
+        let reports_encryption =
+            sse == Sse::Guaranteed && encryption::is_reported_by(call, request.headers())?;
         if let Some(user) = user {
             // A request with its keys in the body has no user yet, and its handler does this.
             if let Some(bucket) = path.get_bucket_name() {
@@ -98,6 +102,9 @@ impl S3Access for Admission {
                     .await?;
             }
             request.extensions_mut().insert(user);
+        }
+        if reports_encryption && let Some(logged) = request.extensions_mut().get::<Arc<LoggedRequest>>() {
+            logged.report_encryption();
         }
         request.extensions_mut().insert(caller);
         Ok(())

@@ -114,7 +114,8 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
             "a form upload requires a policy that is signed with an access key"
         ));
     };
-    if let Some((name, _)) = fields.iter().find(|(name, value)| is_unsupported(name, value)) {
+    let sse = head.extensions.get().copied().unwrap_or_default();
+    if let Some((name, _)) = fields.iter().find(|(name, value)| is_unsupported(name, value, sse)) {
         return Err(s3_error!(NotImplemented, "the form field {name} requests an unsupported feature"));
     }
     let tagging = field("tagging").map(tags_of_form).transpose()?;

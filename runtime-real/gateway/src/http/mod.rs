@@ -32,6 +32,7 @@ use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3, S3Error, S3Result, s3_
 use crate::access::network::{Network, Source};
 use crate::body::MAX_XML_BYTES;
 use crate::checks::decoded;
+use crate::encryption::Sse;
 use crate::errors::s3_error_for;
 use crate::keys::Verifier;
 use crate::names::is_bucket;
@@ -196,6 +197,10 @@ impl Frontend {
                 return browsers::preflight(&head, cors).or_else(error_response);
             }
             let service = if forms::is_form(&head) { &frontend.calls } else { &frontend.signatures };
+            match frontend.store.encryption.for_request(&head).await {
+                Ok(sse) => drop(head.extensions.insert(sse)),
+                Err(error) => return error_response(error),
+            }
             match self.validate(&mut head, peer, body).await {
                 Ok(body) => self.call(service, HttpRequest::from_parts(head, body)).await,
                 Err(error) => error_response(error),
@@ -250,6 +255,12 @@ impl Frontend {
         head.extensions.insert(source);
         if let Some(document) = xml::document_of(&head.method, &path, &query) {
             head.extensions.insert(document);
+        }
+        if head.extensions.get() == Some(&Sse::Guaranteed)
+            && head.method == Method::PUT
+            && query.iter().any(|(name, _)| name == "encryption")
+        {
+            head.extensions.insert(xml::Document::Xml(Some(schema::ENCRYPTION)));
         }
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
             unsupported::take_headers(head, &query)?;

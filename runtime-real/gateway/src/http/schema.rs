@@ -43,6 +43,13 @@ pub(super) const CORS: Schema = &[
     ),
 ];
 
+pub(super) const ENCRYPTION: Schema = &[
+    (TOP, &["ServerSideEncryptionConfiguration?"]),
+    ("ServerSideEncryptionConfiguration", &["Rule"]),
+    ("Rule", &["ApplyServerSideEncryptionByDefault?", "BucketKeyEnabled?"]),
+    ("ApplyServerSideEncryptionByDefault", &["SSEAlgorithm", "KMSMasterKeyID?"]),
+];
+
 pub(super) const TAGGING: Schema =
     &[(TOP, &["Tagging?"]), ("Tagging", &["TagSet"]), ("TagSet", &["Tag*"]), ("Tag", &["Key?", "Value?"])];
 

@@ -9,6 +9,7 @@ use s3s::{S3Result, s3_error};
 use super::hosts::PATH_STYLE_HINT;
 use crate::checks::{decoded, pairs};
 use crate::checksums::is_empty_body_checksum;
+use crate::encryption::{Sse, is_guaranteed};
 use crate::responses::ONLY_VERSION;
 
 /// The decoded names and values of a query string.
@@ -127,9 +128,10 @@ fn known_params(method: &Method, level: Level) -> &'static [&'static [&'static s
 
 /// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
 /// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
-pub(super) fn is_unsupported(name: &str, value: &str) -> bool {
+pub(super) fn is_unsupported(name: &str, value: &str, sse: Sse) -> bool {
     let is_none_of = |supported: &[&str]| !value.is_empty() && !supported.contains(&value);
     match name {
+        _ if sse == Sse::Guaranteed && is_guaranteed(name, value) => false,
         // These canned ACLs can be expressed as permission bits.
         "acl" | "x-amz-acl" => is_none_of(&[
             "private",
@@ -142,7 +144,9 @@ pub(super) fn is_unsupported(name: &str, value: &str) -> bool {
         "x-amz-object-ownership" => is_none_of(&["ObjectWriter"]),
         "x-amz-bucket-namespace" => is_none_of(&["global"]),
         // Lists the headers that follow the body.
-        "x-amz-trailer" => value.split(',').any(|name| is_unsupported(&name.trim().to_ascii_lowercase(), "")),
+        "x-amz-trailer" => {
+            value.split(',').any(|name| is_unsupported(&name.trim().to_ascii_lowercase(), "", sse))
+        }
         "x-amz-checksum-sha512"
         | "x-amz-checksum-md5"
         | "x-amz-checksum-xxhash64"
@@ -182,6 +186,7 @@ pub(super) fn without_signature(query: &str) -> String {
 /// the bucket.
 pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let query = pairs(request.uri.query().unwrap_or_default());
+    let sse = request.extensions.get().copied().unwrap_or_default();
     let level = Level::of(path);
     let method = &request.method;
     let known_params = known_params(method, level);
@@ -195,7 +200,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
             // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
             // select an operation have no value.
             || is_read && !value.is_empty();
-        if !is_known || is_unsupported(&lower, value) {
+        if !is_known || is_unsupported(&lower, value, sse) {
             return Err(s3_error!(
                 NotImplemented,
                 "the query parameter {name:?} requests an unsupported feature"
@@ -239,7 +244,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
     }
     for (name, value) in &request.headers {
-        if is_unsupported(name.as_str(), &String::from_utf8_lossy(value.as_bytes())) {
+        if is_unsupported(name.as_str(), &String::from_utf8_lossy(value.as_bytes()), sse) {
             return Err(s3_error!(NotImplemented, "the header {name} requests an unsupported feature"));
         }
     }

@@ -89,7 +89,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
     let requested_mode = user.object_mode(acl, &input.bucket, &input.key).await?;
     let replaces_metadata = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
     let replaces_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
-    if from == to && !replaces_metadata {
+    if from == to && !replaces_metadata && input.server_side_encryption.is_none() {
         return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
     let replacement = (headers!(input), user_metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);

@@ -9,9 +9,17 @@ function problems(state) {
     return `Chunkserver ${server.address}${server.rack ? ` (${server.rack})` : ""}: ${server.state}${heard}`;
   });
   found.push(...(state.duties ?? []).flatMap((duty) => duty.stalls.map((stall) => `Stalled: ${stall}`)));
+  const directories = [...state.masters.map((master) => [`Master ${master.address}`, master.encryption]),
+    ...state.servers.filter((server) => server.live).flatMap((server) => server.volumes.map((volume) => [`Chunkserver ${server.address}`, volume.encryption]))];
+  found.push(...directories.filter(([, encryption]) => encryption?.locked || encryption?.key_lost).map(([name, encryption]) => `${name}: ${protection(encryption)}`));
   if (!state.servers.length) found.push("No chunkserver has registered yet: start one with --master and this master's address");
   else if (state.free_bytes < state.total_bytes / 10) found.push(`Only ${size(state.free_bytes)} of ${size(state.total_bytes)} are free`);
   return found;
+}
+function protection(encryption) {
+  if (!encryption) return "unknown";
+  const trouble = encryption.locked ? ", locked" : encryption.key_lost ? ", key lost" : "";
+  return `${encryption.kind}${encryption.key ? ` ${encryption.key}` : ""}${trouble}`;
 }
 const isHealthy = (server) => server.live && server.connected && server.volumes.every(isGood);
 const isGood = (volume) => (volume.condition ? volume.condition === "good" : volume.writable);
@@ -90,9 +98,9 @@ function renderDisks(state) {
   disks.sort((a, b) => isGood(a.volume) - isGood(b.volume) || fullness(a) - fullness(b));
   const rows = disks.map(({ server, volume }) => ({
     tone: isGood(volume) ? "" : "odd",
-    cells: [server.address, volume.volume, MEDIA[volume.medium] || "–", volume.condition || (volume.writable ? "good" : "full"), size(volume.free_bytes), size(volume.quarantine_bytes), used(volume)],
+    cells: [server.address, volume.volume, MEDIA[volume.medium] || "–", protection(volume.encryption), volume.condition || (volume.writable ? "good" : "full"), size(volume.free_bytes), size(volume.quarantine_bytes), used(volume)],
   }));
-  table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has reported its disks yet.");
+  table("disks", "Disks", [["Chunkserver", "name"], ["Volume", "id"], ["Medium", ""], ["Encryption", ""], ["Condition", "state"], ["Free", "number"], ["Quarantine", "number"], ["Used", "room"]], rows, "No chunkserver has reported its disks yet.");
 }
 
 function renderDuties({ duties = [], at_ms }) {
@@ -147,6 +155,7 @@ function renderFacts(state) {
     ["Repairs in progress", count(state.repairs)], ["Copied between chunkservers", rate(state.copied_bytes_per_second)],
     ["Operation log", `record ${count(state.log_index)}, ${size(state.log_bytes)}`, odd(state.log_full, "bad")], ["Master uptime", duration(state.uptime_ms)],
     ["Feature level", String(state.feature_level ?? "not reported")],
+    ...(state.encryption?.summary ? [["Encryption", state.encryption.summary], ...state.masters.map((master) => [`Directory of ${master.address}`, protection(master.encryption)])] : []),
   ]);
   facts("files", "Files and disk usage", [
     ["Files", `${count(state.files)}, ${size(state.file_bytes)}`], ["Directories", count(state.directories)],

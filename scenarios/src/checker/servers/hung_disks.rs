@@ -61,7 +61,9 @@ impl Server {
         node: &str,
         volumes: &[VolumeStatus],
     ) -> Result<(), String> {
-        let is_hung = |status: &&VolumeStatus| status.condition == Some(VolumeCondition::Hung);
+        let is_hung = |status: &&VolumeStatus| {
+            matches!(status.condition, Some(VolumeCondition::Hung | VolumeCondition::Locked))
+        };
         self.hung = volumes.iter().filter(is_hung).map(|status| status.volume).collect();
         let now = cluster.world.now();
         let gap = now.since(std::mem::replace(&mut self.last_heartbeat, now));
@@ -78,6 +80,7 @@ impl Server {
                 status.condition,
                 Some(
                     VolumeCondition::Hung
+                        | VolumeCondition::Locked
                         | VolumeCondition::Failed
                         | VolumeCondition::Missing
                         | VolumeCondition::ReadOnly

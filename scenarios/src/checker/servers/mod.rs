@@ -11,6 +11,7 @@ pub mod halts;
 pub mod hung_disks;
 pub mod journals;
 pub mod known_damage;
+pub mod plain_disks;
 pub mod purges;
 pub mod quarantine;
 pub mod recovery_check;

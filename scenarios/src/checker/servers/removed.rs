@@ -93,6 +93,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
                 let is_stalled = faults.stuck_syncs
                     || faults.stuck_dir_syncs
                     || faults.hung
+                    || faults.locked
                     || faults.read_errors_per_million > 0;
                 removed.is_listed = false;
                 removed.reports += u32::from(!cluster_handle.exempts(Exemption::StalledDisk, is_stalled));

@@ -24,6 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::log::BackgroundLog;
 use crate::args::{MountArgs, UmountArgs};
+use crate::exposure;
 use crate::waiting::report_unresponsive_master;
 
 /// Environment variable that marks the background process, which prints [`READY_LINE`] once the mount is
@@ -119,8 +120,16 @@ pub(crate) async fn mount(cluster: &Cluster, masters: &[String], out: Output, ar
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
     let [interrupt, terminate, hang_up] = &mut signals;
     let mut quit = signal(SignalKind::quit())?;
+    let mounting = async {
+        if let Some(directory) = options.first_rescue_dir(&mount_point) {
+            exposure::of_rescue_directory(cluster, &directory)
+                .await
+                .inspect(|warning| out.print_error(warning));
+        }
+        mount_cluster_at(cluster, &mount_point, options).await
+    };
     let mounted = tokio::select! {
-        mounted = mount_cluster_at(cluster, &mount_point, options) => mounted?,
+        mounted = mounting => mounted?,
         _ = interrupt.recv() => return Err(Exit::Interrupted.because("interrupted")),
         _ = terminate.recv() => return Err(Exit::Terminated.because("terminated")),
         result = report_unresponsive_master(cluster, out) => return result,

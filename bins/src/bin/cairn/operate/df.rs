@@ -17,6 +17,8 @@ pub(super) struct Space {
     total: u64,
     pub(super) free: u64,
     quarantine: u64,
+    /// Not stored, because file systems compress replicas.
+    compressed: u64,
     /// Used by Cairn.
     pub(super) used: u64,
     /// Used by other programs, or reserved by chunkservers.
@@ -27,18 +29,20 @@ impl Space {
     pub(super) fn of(status: &ClusterStatus) -> Space {
         let (total, free) = status.space();
         let live = status.servers.iter().filter(|server| server.live);
-        let quarantine: u64 =
-            live.flat_map(|server| &server.volumes).map(|volume| volume.quarantine_bytes).sum();
+        let volumes = live.flat_map(|server| &server.volumes);
+        let quarantine: u64 = volumes.clone().map(|volume| volume.quarantine_bytes).sum();
+        let compressed: u64 = volumes.map(|volume| volume.compression_saved_bytes).sum();
         let needed = status.file_bytes + status.trash_bytes + status.upload_bytes + status.snapshot_bytes;
         let cold = status.cold.clone().unwrap_or_default();
         let accounted = (needed + status.dead_bytes + quarantine + cold.parity_bytes + cold.dead_bytes)
-            .saturating_sub(cold.saved_bytes);
+            .saturating_sub(cold.saved_bytes + compressed);
         // While chunks are being copied or collected, the master's totals run ahead of the disks.
         let used = accounted.saturating_sub(status.shared_bytes).min(total.saturating_sub(free));
         Space {
             total,
             free,
             quarantine,
+            compressed,
             used,
             other_or_reserved: total.saturating_sub(free).saturating_sub(used),
         }
@@ -64,7 +68,7 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
     let size = |bytes: u64| units.size(bytes);
     let status = cluster.status().await?;
     let live = status.servers.iter().filter(|server| server.live).count();
-    let Space { total, free, quarantine, other_or_reserved, .. } = Space::of(&status);
+    let Space { total, free, quarantine, compressed, other_or_reserved, .. } = Space::of(&status);
     // Entries that are being purged have an expiry time of 0.
     let until = status.trash_until.filter(|at| status.trash > 0 && at.0 > 0);
     let until = until.map_or_else(String::new, |until| {
@@ -90,6 +94,7 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
         ("parity", cold.parity_bytes, format!("for {} of encoded chunks", size(cold.coded_bytes))),
         ("dead shards", cold.dead_bytes, "deleted, but retained until their stripes are replaced".to_owned()),
         ("quarantine", quarantine, "dropped replicas, retained temporarily".to_owned()),
+        ("compression", compressed, "of the above, saved by file systems that compress".to_owned()),
         ("others", other_or_reserved, "other programs, and space that chunkservers reserve".to_owned()),
     ];
     let rows = rows.into_iter().filter(|(label, bytes, _)| {
@@ -124,7 +129,7 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
             "upload_bytes": status.upload_bytes, "shared_bytes": status.shared_bytes,
             "quarantine_bytes": quarantine, "other_bytes": other_or_reserved, "dead_bytes": status.dead_bytes, "media": media,
             "snapshot_bytes": status.snapshot_bytes, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
-            "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes,
+            "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes, "compression_saved_bytes": compressed,
         }),
     ))
 }

@@ -1,5 +1,7 @@
 //! `cairn doctor`: checks whether this machine is fit to run its daemons, and suggests fixes.
 
+mod encryption;
+
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Write;
@@ -14,7 +16,9 @@ use cairn_common::exit::{Exit, usage};
 use cairn_common::output::{Output, size};
 use runtime_real::config::{ChunkserverOptions, MasterOptions};
 use runtime_real::daemon::MasterDaemon;
+use runtime_real::encryption::EncryptionSettings;
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
+use rustix::io::Errno;
 use serde_json::json;
 
 use crate::args::DoctorArgs;
@@ -49,6 +53,7 @@ enum State {
 struct Doctor {
     out: Output,
     problems: usize,
+    has_encrypted_disk: bool,
 }
 
 impl Doctor {
@@ -147,6 +152,8 @@ impl Doctor {
                     format!("{path_text} syncs a small write in {:.1} ms", median.as_secs_f64() * 1e3),
                 )?;
             }
+            // The check of its encryption has reported a locked directory.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOKEY) => {}
             Err(error) => {
                 let remedy = "run this as the daemon's user (`sudo -u cairn cairn doctor`), or make that user the owner";
                 self.problem(subject, format!("{path_text} can't be written: {error}"), remedy)?;
@@ -292,7 +299,7 @@ fn config_file(given: Option<PathBuf>, packaged: &str) -> Option<PathBuf> {
 }
 
 pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
-    let mut doctor = Doctor { out, problems: 0 };
+    let mut doctor = Doctor { out, problems: 0, has_encrypted_disk: false };
     let master = config_file(args.master_settings, MASTER_CONFIG);
     let chunkserver = config_file(args.chunkserver_settings, CHUNKSERVER_CONFIG);
     if master.is_none() && chunkserver.is_none() {
@@ -308,6 +315,7 @@ pub(crate) async fn doctor(out: Output, args: DoctorArgs) -> Result<()> {
     if let Some(file) = chunkserver {
         examine_chunkserver(&mut doctor, &file).await?;
     }
+    doctor.check_memory_copies()?;
     doctor.check_clock()?;
     match doctor.problems {
         0 => Ok(()),
@@ -325,6 +333,10 @@ async fn examine_master(doctor: &mut Doctor, file: &Path) -> Result<()> {
     match MasterDaemon::check(&options).await {
         Ok(()) => doctor.good(subject, format!("the configuration in {} is valid", file.display()))?,
         Err(error) => doctor.problem(subject, error, "correct the configuration")?,
+    }
+    if let Ok(settings) = EncryptionSettings::of_master(&options) {
+        let paths = std::slice::from_ref(&options.data);
+        doctor.check_encryption(subject, &settings, paths, options.require_encryption).await?;
     }
     let daemon_pid =
         doctor.check_directory(subject, &options.data, options.tuning.log_segment_bytes.saturating_mul(2))?;
@@ -350,6 +362,9 @@ async fn examine_chunkserver(doctor: &mut Doctor, file: &Path) -> Result<()> {
     match bins::check_chunkserver(&options).await {
         Ok(()) => doctor.good(subject, format!("the configuration in {} is valid", file.display()))?,
         Err(error) => doctor.problem(subject, error, "correct the configuration")?,
+    }
+    if let Ok(settings) = EncryptionSettings::of_chunkserver(&options) {
+        doctor.check_encryption(subject, &settings, &options.data, false).await?;
     }
     // Devices of the chunkserver's directories.
     let mut daemon_pid = None;

@@ -124,6 +124,7 @@ mod tests {
                 full: false,
                 hung: false,
                 feature_level,
+                encryption: None,
             }
         });
         let line = |feature_level| {

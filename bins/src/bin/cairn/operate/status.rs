@@ -7,10 +7,12 @@ use anyhow::Result;
 use cairn_common::exit::Exit;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
-use cairn_core::health::{are_dead_servers_dispensable, is_settled};
+use cairn_core::health::{are_dead_servers_dispensable, directories, is_settled};
 use cairn_core::message::{ClusterStatus, Medium, ServerStatus};
 use runtime_real::client::{Backlog, Chore, Cluster, MasterReply, MasterRequest};
-use runtime_real::status::{chunks, cluster_json, headline, health, server_state, usable};
+use runtime_real::status::{
+    chunks, cluster_json, encryption_label, encryption_summary, headline, health, server_state, usable,
+};
 
 use super::df::Space;
 use super::poll::wait_until;
@@ -154,6 +156,7 @@ fn status_text(status: &ClusterStatus) -> String {
             text.push_str(&output::table(&["UNAUTHENTICATED PEER", "AS", "LAST"], rows.collect(), &[]));
         }
     }
+    text.extend(encryption_lines(status));
     if status.masters.len() > 1 {
         text.push('\n');
         text.push_str(&masters::table(status));
@@ -179,6 +182,17 @@ fn status_text(status: &ClusterStatus) -> String {
         text.push_str(&output::table(&header, rows.collect(), &[3, 4, 5, 6, 7, 8]));
     }
     text
+}
+
+/// Formats the `encryption` line and the state of each directory, if the cluster uses encryption.
+fn encryption_lines(status: &ClusterStatus) -> Option<String> {
+    let summary = encryption_summary(status)?;
+    let rows = directories(status).map(|directory| {
+        let path = directory.volume.map_or("(master)".into(), |path| escaped(path).into_owned());
+        vec![directory.address.to_string(), path, encryption_label(directory.encryption)]
+    });
+    let table = output::table(&["ADDRESS", "DIRECTORY", "ENCRYPTION"], rows.collect(), &[]);
+    Some(format!("\nencryption    {summary}\n{table}"))
 }
 
 /// Formats the `balance` line: the chunks being moved, and the estimated time.

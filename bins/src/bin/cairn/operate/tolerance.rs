@@ -125,6 +125,8 @@ mod tests {
                 condition: None,
                 quarantine_bytes: 0,
                 medium: None,
+                encryption: None,
+                compression_saved_bytes: 0,
             }],
             connected: true,
             draining: false,

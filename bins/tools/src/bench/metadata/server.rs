@@ -100,6 +100,8 @@ impl Server {
             condition: None,
             quarantine_bytes: 0,
             medium: None,
+            encryption: None,
+            compression_saved_bytes: 0,
         };
         let outgoing = Outgoing::new(MasterInbox(sender));
         let mut session = Session { master: Address::new(master), outgoing, volume, heartbeats: 0 };

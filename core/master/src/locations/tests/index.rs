@@ -43,6 +43,8 @@ fn volume(id: u64, condition: VolumeCondition, medium: Medium) -> VolumeStatus {
         condition: Some(condition),
         quarantine_bytes: 0,
         medium: Some(medium),
+        encryption: None,
+        compression_saved_bytes: 0,
     }
 }
 

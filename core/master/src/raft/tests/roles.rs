@@ -31,6 +31,7 @@ impl Node {
             joins,
             masters: Vec::new(),
             access: None,
+            encryption: None,
         });
         let (envelopes, responses, closed, halted) = Default::default();
         let mut node = Node { master, raft, disk, now: Time::ZERO, envelopes, responses, closed, halted };

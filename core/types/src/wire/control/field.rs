@@ -11,7 +11,7 @@ use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId,
     RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
-use crate::message::PackKey;
+use crate::message::{KeyId, PackKey};
 use crate::time::UnixMs;
 
 macro_rules! identical {
@@ -76,7 +76,7 @@ impl Wire<u8> for u8 {
     }
 }
 
-impl Wire<Vec<u8>> for [u8; 32] {
+impl<const N: usize> Wire<Vec<u8>> for [u8; N] {
     fn to_proto(&self) -> Vec<u8> {
         self.to_vec()
     }
@@ -93,6 +93,16 @@ impl Wire<Vec<u8>> for Secret {
 
     fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
         Wire::from_proto(proto, field).map(Secret)
+    }
+}
+
+impl Wire<Vec<u8>> for KeyId {
+    fn to_proto(&self) -> Vec<u8> {
+        self.0.to_proto()
+    }
+
+    fn from_proto(proto: Vec<u8>, field: &'static str) -> Result<Self, ConvertError> {
+        Wire::from_proto(proto, field).map(KeyId)
     }
 }
 

@@ -88,13 +88,13 @@ trait Wire<P>: Sized {
 /// encoding and before decoding, for fields that have a different meaning on the wire. `and field` names a
 /// Protobuf field that only these functions use.
 macro_rules! record {
-    ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)? $(max $max:literal)? $(if $check:path)? $(as $encode:ident, $decode:ident)?) => {
+    ($core:ident = $proto:path { $($field:ident),* } $(and $derived:ident)* $(max $max:literal)? $(if $check:path)? $(as $encode:ident, $decode:ident)?) => {
         impl Wire<$proto> for $core {
             $(const MAX_LIST_LEN: usize = $max;)?
 
             fn to_proto(&self) -> $proto {
                 use $proto as Proto;
-                let proto = Proto { $($field: Wire::to_proto(&self.$field),)* $($derived: Default::default())? };
+                let proto = Proto { $($field: Wire::to_proto(&self.$field),)* $($derived: Default::default(),)* };
                 $(let proto = $encode(proto);)?
                 proto
             }

@@ -16,8 +16,9 @@ use crate::message::{
     Vote, WriterMark, Xattr,
 };
 use crate::message::{
-    CompactionReport, CompactionTask, DecodePlan, Decoder, DutyStatus, FileVersion, Hold, LogRecovery,
-    SmallFiles, SpaceStatus, StepTimes, StreamOpening, StuckTail, TailReplica, WriteAccess,
+    CompactionReport, CompactionTask, DecodePlan, Decoder, DutyStatus, Encryption, EncryptionKind,
+    FileVersion, Hold, LogRecovery, SmallFiles, SpaceStatus, StepTimes, StreamOpening, StuckTail,
+    TailReplica, WriteAccess,
 };
 use crate::time::UnixNs;
 use crate::wire::{proto, shape};
@@ -27,7 +28,7 @@ plain_enum!(Problem = proto::Problem { Missing, UnderReplicated, OverReplicated,
 plain_enum!(ReplicaState = proto::ReplicaState { Open, Fenced, Sealed, Damaged, Gone });
 plain_enum!(
     VolumeCondition =
-        proto::VolumeCondition { Good, Starting, Full, NoInodes, ReadOnly, Missing, Failed, Hung }
+        proto::VolumeCondition { Good, Starting, Full, NoInodes, ReadOnly, Missing, Failed, Hung, Locked }
 );
 plain_enum!(Chore = proto::Chore { Repairs, Drops, Cleaning, Balance });
 record!(Backlog = proto::Backlog { chore, left, per_minute });
@@ -220,6 +221,7 @@ record!(
         cluster,
         servers,
         files,
+        requires_encryption,
         directories,
         trash,
         chunks,
@@ -292,8 +294,11 @@ record!(ServerStatus = proto::ServerStatus {
     draining, needed_for, traffic, paths, pace, slow, reported
 } max 10_000);
 record!(
-    MasterStatus = proto::MasterStatus { address, leads, votes, live, log_index, full, hung, feature_level }
+    MasterStatus =
+        proto::MasterStatus { address, leads, votes, live, log_index, full, hung, feature_level, encryption }
 );
+plain_enum!(EncryptionKind = proto::EncryptionKind { None, Memory, Declared, DmCrypt, Fscrypt });
+record!(Encryption = proto::Encryption { kind, key, locked, key_lost });
 record!(AccessStatus = proto::AccessStatus { closed, strangers });
 record!(UnauthenticatedPeer = proto::Stranger { role, name, at });
 record!(Proof = proto::Proof { role, name, joined });
@@ -302,14 +307,20 @@ record!(Invitation = proto::Invitation { role, name, groups, by, until });
 record!(Pace = proto::Pace { answer_us, sync_us });
 record!(Traffic = proto::Traffic { read_bytes, written_bytes, copied_bytes });
 record!(VolumeStatus = proto::VolumeStatus {
-    volume, total_bytes, free_bytes, writable, condition, quarantine_bytes, medium
-} and hung as encode_volume, decode_volume);
+    volume, total_bytes, free_bytes, writable, condition, quarantine_bytes, medium, encryption,
+    compression_saved_bytes
+} and hung and locked as encode_volume, decode_volume);
 
-/// Earlier releases reject an unknown condition, so a hung volume is sent as failed, with a flag.
+/// Earlier releases reject an unknown condition, so a hung volume is sent as failed and a locked one as
+/// missing, each with a flag.
 fn encode_volume(mut status: proto::VolumeStatus) -> proto::VolumeStatus {
     if status.condition == Some(proto::VolumeCondition::Hung as i32) {
         status.condition = Some(proto::VolumeCondition::Failed as i32);
         status.hung = true;
+    }
+    if status.condition == Some(proto::VolumeCondition::Locked as i32) {
+        status.condition = Some(proto::VolumeCondition::Missing as i32);
+        status.locked = true;
     }
     status
 }
@@ -317,6 +328,9 @@ fn encode_volume(mut status: proto::VolumeStatus) -> proto::VolumeStatus {
 fn decode_volume(mut status: proto::VolumeStatus) -> proto::VolumeStatus {
     if status.hung {
         status.condition = Some(proto::VolumeCondition::Hung as i32);
+    }
+    if status.locked {
+        status.condition = Some(proto::VolumeCondition::Locked as i32);
     }
     status
 }

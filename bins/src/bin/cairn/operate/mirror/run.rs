@@ -15,8 +15,10 @@ use serde_json::json;
 
 use super::{describe, exit_of, progress_text};
 use crate::args::{MirrorPair, MirrorRunArgs};
+use crate::exposure;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const ENCRYPTION_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// How long a service waits for another mirror that records no progress.
@@ -36,9 +38,20 @@ pub(super) async fn run(source: &Cluster, target: &Cluster, out: Output, args: &
     let mut takeover_timeout = MIN_TAKEOVER_TIMEOUT;
     let mut noted = BTreeSet::new();
     let mut may_have_diverged = rewind || resync;
+    let mut next_encryption_check = Instant::now();
     loop {
         let began = Instant::now();
-        match cycle(&mirror, (target, &pair.target), out, resync).await {
+        let check_encryption = async {
+            if began >= next_encryption_check
+                && let Ok(warning) = exposure::of_mirror_target(source, target).await
+            {
+                warning.inspect(|warning| out.print_error(warning));
+                next_encryption_check = began + ENCRYPTION_CHECK_INTERVAL;
+            }
+        };
+        let ((), result) =
+            tokio::join!(check_encryption, cycle(&mirror, (target, &pair.target), out, resync));
+        match result {
             Ok(report) => {
                 print_cycle(out, &pair.target, &report, began.elapsed())?;
                 if report.was_repaired {
