@@ -107,6 +107,21 @@ tests:
             value: 1
           - labels: 'ALERTS{alertname="CairnMasterDiskHung", alertstate="firing", severity="critical", job="cairn-master", instance="m:7401"}'
             value: 1
+  - name: a locked volume and a lost key each raise one alert
+    interval: 1m
+    input_series:
+      - {series: 'cairn_volume_ready{job="cairn-chunkserver", instance="a:7411", volume="0"}', values: '0x30'}
+      - {series: 'cairn_volume_locked{job="cairn-chunkserver", instance="a:7411", volume="0"}', values: '1x30'}
+      - {series: 'cairn_volume_key_lost{job="cairn-chunkserver", instance="a:7411", volume="0"}', values: '1x30'}
+      - {series: 'cairn_master_key_lost{job="cairn-master", instance="m:7401"}', values: '1x30'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="CairnDirectoryLocked", alertstate="firing", severity="critical", job="cairn-chunkserver", instance="a:7411", volume="0"}'
+            value: 1
+          - labels: 'ALERTS{alertname="CairnKeyLost", alertstate="firing", severity="critical", job="cairn-master", instance="m:7401"}'
+            value: 1
   - name: a damaged journal alerts for an hour after it is found at startup
     interval: 1m
     input_series:

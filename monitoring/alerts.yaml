@@ -129,7 +129,7 @@ groups:
             {{ $value }} chunkservers are much slower than the others; `cairn status` lists them. Clients do not wait for them. Look for a
             failing disk (`smartctl -a`), swapping, or other programs on those machines.
       - alert: CairnDiskOutOfUse
-        expr: cairn_volume_ready == 0 unless cairn_volume_hung == 1
+        expr: cairn_volume_ready == 0 unless cairn_volume_hung == 1 unless cairn_volume_locked == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -145,6 +145,22 @@ groups:
           summary: >-
             Disk {{ $labels.volume }} of the chunkserver at {{ $labels.instance }} (numbered from 0 in `data`) does not complete operations.
             Its replicas are being repaired elsewhere, and it returns when it responds. Check the kernel's log (`dmesg`) and the disk.
+      - alert: CairnDirectoryLocked
+        expr: cairn_volume_locked == 1 or cairn_master_locked == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The kernel lacks the encryption key of a data directory at {{ $labels.instance }}. Its data is intact. `cairn status` names the
+            key; restore it to the key file or the key service, and the directory returns automatically.
+      - alert: CairnKeyLost
+        expr: (cairn_volume_key_lost == 1 unless cairn_volume_locked == 1) or (cairn_master_key_lost == 1 unless cairn_master_locked == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The daemon at {{ $labels.instance }} cannot fetch the key of a data directory, which works only until the next reboot. Do not
+            reboot. Restore the key, or move the data to other disks now.
       - alert: CairnDiskFull
         expr: cairn_volume_full == 1 or cairn_volume_no_inodes == 1
         for: 1h

@@ -18,6 +18,14 @@ cluster:
   hostNetwork: false
   # How chunk data travels: tls, or plain for a trusted network.
   dataPlane: tls
+  # Encryption at rest. See docs/guides/encryption.md.
+  encryption:
+    # A Secret whose key `key` holds the output of `openssl rand -hex 64`. It encrypts new disks, which need ext4 with the feature `encrypt`.
+    keySecret: ""
+    # The disks' storage class encrypts with AES-256.
+    declared: false
+    # Refuse masters and chunkservers with plain disks.
+    required: false
   # The DNS domain of the Kubernetes cluster.
   domain: cluster.local
   # The label of a node that names its rack, such as topology.kubernetes.io/zone. Replicas go to different racks.

@@ -32,6 +32,10 @@ http_any_interface: true
 {{- $isMaster := eq $role "master" }}
 {{- $port := ternary 7400 7410 $isMaster }}
 {{- $settings := dict "masters" (include "cairn.masters" $ | splitList ",") }}
+{{- $encryption := $.Values.cluster.encryption | default dict }}
+{{- if $encryption.keySecret }}{{ $_ := set $settings "encryption_key_file" "/encryption/key" }}{{ end }}
+{{- if $encryption.declared }}{{ $_ := set $settings "encryption_declared" true }}{{ end }}
+{{- if and $isMaster $encryption.required }}{{ $_ := set $settings "require_encryption" true }}{{ end }}
 {{- with $own.tuning }}{{ $_ := set $settings "tuning" . }}{{ end }}
 {{- $config := printf "%s\n%s" (include (print "cairn.config." $role) $) (toYaml $settings) }}
 ---
@@ -103,6 +107,9 @@ spec:
             - {{ $role }}
             - --name={{ $name }}
             - --data=/data
+            {{- if $encryption.keySecret }}
+            - --encryption-key-file=/encryption/key
+            {{- end }}
             {{- if $isMaster }}
             - --pod=$(POD_NAME)
             {{- else if $.Values.cluster.rackLabel }}
@@ -142,8 +149,14 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: config, mountPath: /config, readOnly: true }
+            {{- if $encryption.keySecret }}
+            - { name: encryption, mountPath: /encryption, readOnly: true }
+            {{- end }}
       volumes:
         - { name: config, configMap: { name: {{ $name }}-{{ $role }} } }
+        {{- with $encryption.keySecret }}
+        - { name: encryption, secret: { secretName: {{ quote . }}, defaultMode: 0440, items: [{ key: key, path: key }] } }
+        {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
