@@ -1,0 +1,1 @@
+"""Tests of the daemons on real file systems."""
