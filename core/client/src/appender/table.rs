@@ -1,6 +1,6 @@
 //! The open appenders. The application's calls use them, and so do packs.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use super::{Appender, Target};
@@ -14,11 +14,12 @@ use cairn_core_types::message::Pack;
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
     by_handle: BTreeMap<HandleId, Appender>,
+    by_writer: BTreeSet<(WriterId, HandleId)>,
 }
 
 impl Appenders {
     pub(crate) fn len(&self) -> usize {
-        self.by_handle.len()
+        self.by_handle.len().max(self.by_writer.len())
     }
 
     pub(crate) fn contains(&self, handle: HandleId) -> bool {
@@ -29,13 +30,27 @@ impl Appenders {
         self.by_handle.iter().filter(|(_, appender)| predicate(appender)).map(|(handle, _)| *handle).collect()
     }
 
+    /// Like [`Appenders::handles_where`], but visits only the appenders with this writer id.
+    pub(crate) fn handles_of(
+        &self,
+        writer: WriterId,
+        predicate: impl Fn(&Appender) -> bool,
+    ) -> Vec<HandleId> {
+        let entries = self.by_writer.range((writer, HandleId(0))..=(writer, HandleId(u64::MAX)));
+        let handles = entries.map(|(_, handle)| *handle);
+        handles.filter(|handle| self.by_handle.get(handle).is_some_and(&predicate)).collect()
+    }
+
     pub(crate) fn add(&mut self, appender: Appender) {
+        self.by_writer.insert((appender.target.writer, appender.target.handle));
         self.by_handle.insert(appender.target.handle, appender);
     }
 
     /// Discards an appender without completing its calls.
     pub(crate) fn remove(&mut self, handle: HandleId, timers: &mut Timers) {
-        self.by_handle.remove(&handle);
+        if let Some(appender) = self.by_handle.remove(&handle) {
+            self.by_writer.remove(&(appender.target.writer, handle));
+        }
         timers.set(TimerOwner::Appender(handle), None);
     }
 
@@ -67,8 +82,7 @@ impl Appenders {
     pub(crate) fn reschedule(&mut self, handle: HandleId, config: &ClientConfig, timers: &mut Timers) {
         let Some(appender) = self.by_handle.get(&handle) else { return };
         if appender.is_finished {
-            self.by_handle.remove(&handle);
-            timers.set(TimerOwner::Appender(handle), None);
+            self.remove(handle, timers);
         } else {
             timers.set(TimerOwner::Appender(handle), appender.next_wake(config));
         }

@@ -141,16 +141,13 @@ impl Client {
         message: &AppendMessage,
         effects: &mut ClientEffects,
     ) {
-        let recipient = match message {
-            AppendMessage::Placed { mark, .. } => Some(mark.writer),
-            AppendMessage::Declined { writer, .. } => Some(*writer),
-            _ => None,
+        let is_concerned = |appender: &Appender| appender.is_from_primary_of(message.chunk(), version, from);
+        let handles = match message {
+            AppendMessage::Placed { mark, .. } => self.appenders.handles_of(mark.writer, is_concerned),
+            AppendMessage::Declined { writer, .. } => self.appenders.handles_of(*writer, is_concerned),
+            _ => self.appenders.handles_where(is_concerned),
         };
-        let is_concerned = |appender: &Appender| {
-            appender.is_from_primary_of(message.chunk(), version, from)
-                && recipient.is_none_or(|writer| writer == appender.target.writer)
-        };
-        for handle in self.appenders.handles_where(is_concerned) {
+        for handle in handles {
             _ = self.with_appender(handle, effects, |appender, cx| match message {
                 AppendMessage::Placed { mark, .. } => appender.on_placed(cx, *mark),
                 AppendMessage::Declined { number, error, .. } => appender.on_declined(cx, *number, error),
