@@ -7,7 +7,7 @@ use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_core_types::message::Message;
@@ -22,8 +22,10 @@ use super::buffer::Pool;
 /// Size of the read buffer, so that prefixes, headers and acknowledgements need only one system call.
 const READ_AHEAD_BYTES: usize = 16 * 1024;
 /// Limits on the frames and bytes of one vectored write.
-const BATCH_FRAMES: usize = 32;
+const BATCH_FRAMES: usize = 128;
 const BATCH_BYTES: usize = 2 * 1024 * 1024;
+/// A frame that follows a write this closely is part of a burst, and not the next step of a lone caller.
+const BURST_GAP: Duration = Duration::from_micros(50);
 /// Larger payloads and batches are copied, checksummed and encrypted on the thread pool, if the budget names
 /// one.
 const BULK_BYTES: usize = 256 * 1024;
@@ -165,8 +167,18 @@ async fn transfer<T: Send + 'static>(
     }
 }
 
+/// Returns `None` after `limit`. Most parts of small frames are buffered already, so the clock is read only if
+/// `work` has to wait.
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    match std::future::poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => tokio::time::timeout(limit, work).await.ok(),
+    }
+}
+
 async fn unless_stalled<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, ConnectionError> {
-    Ok(tokio::time::timeout(STALL_TIMEOUT, work).await.map_err(|_| ConnectionError::Stalled)??)
+    Ok(within(STALL_TIMEOUT, work).await.ok_or(ConnectionError::Stalled)??)
 }
 
 /// Delivers frames as messages until the stream ends or a frame is invalid.
@@ -197,10 +209,9 @@ async fn read_frames(
             deliver(frame::finish(prefix, &header, Bytes::new())?);
             continue;
         }
-        let permits =
-            tokio::time::timeout(BUDGET_TIMEOUT, permits(length as u32, budget, &connection_budget))
-                .await
-                .map_err(|_| ConnectionError::Budget)?;
+        let permits = within(BUDGET_TIMEOUT, permits(length as u32, budget, &connection_budget))
+            .await
+            .ok_or(ConnectionError::Budget)?;
         let mut buffer = budget.pool.take(length);
         let read_payload = async move {
             unless_stalled(stream.read_exact(buffer.space())).await?;
@@ -230,15 +241,22 @@ async fn write_frames(
     mut queue: mpsc::UnboundedReceiver<Message>,
     workers: Option<Handle>,
 ) -> Result<(), ConnectionError> {
+    let mut last_write: Option<Instant> = None;
     while let Some(first) = queue.recv().await {
         let mut parts = Vec::new();
         let mut length = push_frame(&mut parts, &first)?;
+        if length < BULK_BYTES && last_write.is_some_and(|at| at.elapsed() < BURST_GAP) {
+            // tokio runs a woken task next, so each caller of a burst would get its own system call. Let the
+            // other callers queue their frames first.
+            tokio::task::yield_now().await;
+        }
         while length < BATCH_BYTES && parts.len() < 2 * BATCH_FRAMES {
             let Ok(message) = queue.try_recv() else { break };
             length += push_frame(&mut parts, &message)?;
         }
         let write_batch = async move { write_all(&mut stream, &parts).await.map(|()| stream) };
         stream = transfer(length, workers.as_ref(), write_batch).await?;
+        last_write = Some(Instant::now());
     }
     unless_stalled(stream.shutdown()).await
 }
