@@ -13,7 +13,7 @@ pub(super) use self::append::{DataHeader, Incoming, on_append_synced, on_appende
 pub(super) use self::ready::{
     ReplicaFailure, on_downstream_failed, on_downstream_ready, on_ready, on_stream_peer_lost,
 };
-pub(super) use self::tail::{gate_housekeeping, on_batch, on_measure, on_next, remove_from_gates};
+pub(super) use self::tail::{gate_housekeeping, gates_due, on_batch, on_measure, on_next, remove_from_gates};
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

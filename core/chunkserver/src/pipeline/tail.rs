@@ -56,12 +56,20 @@ pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: Chu
         let Some(gate) = stream.gate.as_deref_mut() else {
             return invariant_violated!(env.cx.out, "the running tail {chunk} has no gate");
         };
-        // A small record would wait for the same journal sync as the one in flight, so let more batches join
-        // it.
-        if is_busy && gate.held_bytes() < env.cx.setup.config.small_write_bytes {
-            return notify_gate_clients(env, chunk, version);
+        let deadline = gate.wait_deadline();
+        if gate.held_bytes() < env.cx.setup.config.small_write_bytes {
+            // A small record would wait for the same journal sync as the one in flight, so let more batches
+            // join it.
+            if is_busy {
+                return notify_gate_clients(env, chunk, version);
+            }
+            if gate.waits_for_writers(env.cx.now) {
+                reached!("gate.waits_for_writers");
+                return env.store.replicas.set_gate_timer(deadline, chunk);
+            }
         }
         let Merged { mut marks, parts } = gate.assign_offsets(env.cx, start, grant.capacity);
+        env.store.replicas.clear_gate_timer(deadline, chunk);
         if marks.is_empty() {
             return notify_gate_clients(env, chunk, version);
         }
@@ -71,6 +79,17 @@ pub(super) fn append_batches(env: &mut ReadContext, chunk: ChunkId, version: Chu
             let incoming = Incoming { writer: WriterId::MANY, record, marks: Some(marks), payload };
             accept_record(env.cx, env.store, chunk, incoming);
             record += 1;
+        }
+    }
+}
+
+/// Appends the batches that have waited for other writers until their deadline.
+pub(crate) fn gates_due(env: &mut ReadContext) {
+    while let Some(chunk) = env.store.replicas.pop_due_gate(env.cx.now) {
+        if let Some(StreamView { version, stream: Stream { gate: Some(_), .. }, .. }) =
+            env.store.replicas.stream_view(chunk)
+        {
+            append_batches(env, chunk, version);
         }
     }
 }

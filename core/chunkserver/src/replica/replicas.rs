@@ -14,6 +14,7 @@ use crate::stream::gate::Gate;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Durability};
 use cairn_core_types::invariant_violated;
 use cairn_core_types::message::{Grant, ReplicaState, SealedChunk};
+use cairn_core_types::time::Time;
 
 /// Dereferences to a map for reading. Every mutation goes through a method that counts it.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +29,9 @@ pub(crate) struct Replicas {
     borrowed: Option<ChunkId>,
     /// Chunks whose replica has a stream.
     open: BTreeSet<ChunkId>,
+    /// When batches stop waiting at the gates of these tails. The timer of a tail that ends stays until it is
+    /// due.
+    gate_timers: BTreeSet<(Time, ChunkId)>,
     /// The last generation that was allocated.
     generation: u64,
 }
@@ -198,6 +202,24 @@ impl Replicas {
         self.open_stream(chunk, version)?.gate.as_deref_mut()
     }
 
+    pub(crate) fn set_gate_timer(&mut self, at: Time, chunk: ChunkId) {
+        self.gate_timers.insert((at, chunk));
+    }
+
+    pub(crate) fn clear_gate_timer(&mut self, at: Time, chunk: ChunkId) {
+        self.gate_timers.remove(&(at, chunk));
+    }
+
+    pub(crate) fn gate_wake(&self) -> Option<Time> {
+        self.gate_timers.first().map(|(at, _)| *at)
+    }
+
+    /// Removes one gate timer that is due, and returns its tail.
+    pub(crate) fn pop_due_gate(&mut self, now: Time) -> Option<ChunkId> {
+        self.gate_wake().filter(|at| *at <= now)?;
+        self.gate_timers.pop_first().map(|(_, chunk)| chunk)
+    }
+
     /// Returns whether a replica accepts appends.
     pub(crate) fn is_open(&self, chunk: ChunkId) -> bool {
         self.get(&chunk).is_some_and(|r| r.state == ReplicaState::Open)
@@ -257,6 +279,6 @@ fn required<T>(cx: &mut Context, chunk: ChunkId, kind: &str, value: Option<T>) -
 /// Omits the change counter and the derived fields, which do not affect behavior.
 impl Hash for Replicas {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.all, &self.open).hash(state);
+        (&self.all, &self.open, &self.gate_timers).hash(state);
     }
 }

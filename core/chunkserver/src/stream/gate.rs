@@ -10,6 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
+use super::gathering::Gathering;
 use crate::context::Context;
 use cairn_core_types::error::ChunkError;
 use cairn_core_types::id::{ChunkId, ChunkVersion, Peer, WriterId};
@@ -51,6 +52,7 @@ pub(crate) struct Gate {
     waiting_reads: Vec<WaitingRead>,
     /// When a batch was last appended, or else when the gate was created.
     idle_since: Time,
+    gathering: Gathering,
 }
 
 /// One [`AppendMessage::Batch`] and its sender.
@@ -114,6 +116,16 @@ impl Gate {
 
     pub(crate) fn idle_since(&self) -> Time {
         self.idle_since
+    }
+
+    /// Returns whether the queued batches wait for those of other writers, at most until
+    /// [`Gate::wait_deadline`].
+    pub(crate) fn waits_for_writers(&mut self, now: Time) -> bool {
+        !self.waiting.is_empty() && self.gathering.keeps_waiting(now, self.waiting.len())
+    }
+
+    pub(crate) fn wait_deadline(&self) -> Time {
+        self.gathering.deadline()
     }
 
     pub(crate) fn has_room_for_waiting_read(&self) -> bool {
@@ -226,6 +238,10 @@ impl Gate {
     pub(crate) fn respond(&mut self, cx: &mut Context, committed: u64, ready: u64) -> Vec<WaitingRead> {
         let Gate { chunk, version, .. } = *self;
         let mut responses = Vec::new();
+        if self.placed.back().is_some_and(|last| last.end <= committed) {
+            let batches = self.placed.len() + self.waiting.len();
+            self.gathering.on_commit(cx.now, cx.now.since(self.idle_since), batches);
+        }
         while let Some(mark) = self.placed.pop_front_if(|mark| mark.end <= committed) {
             let peer = self.writers.get(&mark.writer).cloned();
             responses.extend(peer.map(|peer| (peer, AppendMessage::Placed { chunk, version, mark })));

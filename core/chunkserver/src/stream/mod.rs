@@ -4,6 +4,7 @@
 
 pub(super) mod dedup;
 pub(super) mod gate;
+mod gathering;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -462,3 +462,84 @@ fn small_batches_wait_for_the_record_in_flight_until_they_make_a_large_one() {
     s.batch(4, 1, 7);
     assert!(s.sent()[0].starts_with("cs1 merged 3 6..16 committed 3"));
 }
+
+/// A tail whose first commit has taken `ms`. It has acknowledged writer 1, and writer 2 has a batch queued.
+fn tail_after_commit(ms: u64) -> Server {
+    let mut s = tail(|config| config.small_write_bytes = 100);
+    (1..=2).for_each(|writer| s.batch(writer, 1, 3));
+    s.pass(ms);
+    s.clear();
+    s.ready(&[3, 3]);
+    assert_eq!(s.sent(), ["c1 placed 1.1@3"]);
+    s
+}
+
+#[test]
+fn writers_that_would_take_turns_share_one_record() {
+    let mut s = tail_after_commit(1);
+    s.batch(1, 2, 3);
+    assert_eq!(s.sent(), ["cs1 merged 2 3..9 committed 3 [2.1@6 1.2@9]"]);
+    assert_eq!(s.machine.store.replicas.gate_wake(), None);
+}
+
+#[test]
+fn large_record_does_not_wait_for_other_writers() {
+    let mut s = tail(|config| config.small_write_bytes = 100);
+    (1..=3).for_each(|writer| s.batch(writer, 1, 3));
+    s.ready(&[3, 3]);
+    s.pass(1);
+    s.ready(&[9, 9]);
+    s.clear();
+    s.batch(2, 2, 100);
+    assert_eq!(s.sent(), ["cs1 merged 3 9..109 committed 9 [2.2@109]"]);
+}
+
+#[test]
+fn lone_writer_never_waits() {
+    let mut s = tail(|config| config.small_write_bytes = 100);
+    for number in 1..=3 {
+        s.batch(1, number, 1);
+        assert!(s.sent()[0].starts_with("cs1 merged"));
+        s.pass(1);
+        s.ready(&[number, number]);
+        s.clear();
+    }
+}
+
+#[test]
+fn batch_waits_at_most_two_milliseconds_for_a_writer_that_does_not_return() {
+    let mut s = tail_after_commit(50);
+    s.pass(1);
+    assert_eq!(s.sent(), NONE);
+    s.pass(1);
+    assert_eq!(s.sent(), ["cs1 merged 2 3..6 committed 3 [2.1@6]"]);
+}
+
+#[test]
+fn batch_that_waits_for_other_writers_is_not_appended_after_a_fence() {
+    let mut s = tail_after_commit(1);
+    s.fence(5);
+    s.clear();
+    s.pass(2);
+    assert_eq!(s.sent(), NONE);
+    assert_eq!(s.machine.store.replicas.gate_wake(), None);
+}
+
+#[test]
+fn waits_in_vain_become_rare() {
+    let mut s = tail(|config| config.small_write_bytes = 100);
+    s.batch(1, 1, 1);
+    let mut waits = Vec::new();
+    for commit in 1..=20 {
+        // The next batch arrives during the commit, and the acknowledged writer does not return in time.
+        s.batch(1 + commit % 2, 1 + commit, 1);
+        s.pass(1);
+        s.clear();
+        s.ready(&[commit, commit]);
+        if s.sent().len() == 1 {
+            waits.push(commit);
+            s.pass(2);
+        }
+    }
+    assert_eq!(waits, [1, 2, 4, 7, 12]);
+}
