@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use cairn_client::{ClientError, Cluster, MasterError};
+use cairn_client::{ClientError, Cluster, FileReader, MasterError};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use pyo3::buffer::PyBuffer;
@@ -14,14 +14,19 @@ use pyo3::types::{PyBytes, PyList};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::client::{Client, directory, prepared, through_links};
-use crate::convert::{Failure, Path, copied, info};
+use crate::convert::{Failure, Path, borrowed, info};
+use crate::memory::{new_bytes, read_into};
 use crate::overwrite::NewFile;
+use crate::process::Process;
+use crate::writers::write_copy;
 
 /// The number of small operations in flight.
 const MAX_OPERATIONS: usize = 64;
 /// The number of local files in flight. Each large one has its own window of data in memory.
 const MAX_TRANSFERS: usize = 8;
 const BLOCK_BYTES: usize = 1 << 20;
+/// A range of this size has enough requests in flight to be read alone, and so directly into its result.
+const LARGE_RANGE_BYTES: u64 = 32 << 20;
 
 /// A file, and the start and end of a slice of it as in Python.
 pub(crate) type Range = (Path, Option<i64>, Option<i64>);
@@ -97,17 +102,24 @@ pub(crate) fn entries<'py>(
                 let infos: PyResult<Vec<_>> = entries.iter().map(|entry| info(py, entry)).collect();
                 PyList::new(py, infos?)?.into_any()
             }
-            Err(error) => Failure::from(error).raised(py, path).into_value(py).into_bound(py).into_any(),
+            Err(error) => exception(py, error, path),
         });
     }
     Ok(results)
+}
+
+/// The requested slices of one file.
+enum Slices {
+    Read(Vec<Bytes>),
+    /// A single large one, which has not been read yet.
+    Large(Box<FileReader>, std::ops::Range<u64>),
 }
 
 async fn read_slices(
     cluster: &Cluster,
     path: &Path,
     slices: Vec<(Option<i64>, Option<i64>)>,
-) -> cairn_client::Result<Vec<Bytes>> {
+) -> cairn_client::Result<Slices> {
     let reader = through_links(cluster, &path.0, false, |path| cluster.open(path)).await?;
     if slices.iter().flat_map(|(start, end)| [*start, *end]).flatten().any(i64::is_negative) {
         // A negative index counts from the end of the file, which must be known.
@@ -118,7 +130,36 @@ async fn read_slices(
         .into_iter()
         .map(|(start, end)| start.map_or(0, offset)..end.map_or(reader.len(), offset))
         .collect();
-    reader.read_ranges(&ranges).await
+    if let [range] = &ranges[..]
+        && reader.len().min(range.end).saturating_sub(range.start) >= LARGE_RANGE_BYTES
+    {
+        let range = range.start..reader.len().min(range.end);
+        return Ok(Slices::Large(Box::new(reader), range));
+    }
+    reader.read_ranges(&ranges).await.map(Slices::Read)
+}
+
+fn exception<'py>(py: Python<'py>, error: ClientError, path: &Path) -> Bound<'py, PyAny> {
+    Failure::from(error).raised(py, path).into_value(py).into_bound(py).into_any()
+}
+
+/// Returns the bytes or the cluster's exception. Only an exception of Python's own is raised.
+fn read_large<'py>(
+    py: Python<'py>,
+    process: &Process,
+    path: &Path,
+    reader: Box<FileReader>,
+    range: std::ops::Range<u64>,
+) -> PyResult<Bound<'py, PyAny>> {
+    let mut failed = None;
+    let bytes = new_bytes(py, (range.end - range.start) as usize, |target| {
+        // The future owns the reader, which must not be dropped in the child of a fork.
+        let read = async move { read_into(&reader, range.start, target).await };
+        process
+            .wait(py, read)?
+            .map_err(|error| PyErr::from_value(failed.insert(exception(py, error, path)).clone()))
+    });
+    failed.map_or(bytes.map(Bound::into_any), Ok)
 }
 
 /// Returns the bytes or the exception for each range. Each file is opened once.
@@ -147,13 +188,18 @@ pub(crate) fn read_ranges<'py>(
     let mut results = vec![py.None().into_bound(py); ranges.len()];
     while let Some(batch) = process.wait(py, finished.next())? {
         for (path, indexes, read) in batch {
-            for (nth, index) in indexes.into_iter().enumerate() {
-                results[index] = match &read {
-                    Ok(parts) => PyBytes::new(py, &parts[nth]).into_any(),
-                    Err(error) => {
-                        Failure::from(error.clone()).raised(py, path).into_value(py).into_bound(py).into_any()
+            match read {
+                Ok(Slices::Read(parts)) => {
+                    for (index, part) in indexes.into_iter().zip(parts) {
+                        results[index] = PyBytes::new(py, &part).into_any();
                     }
-                };
+                }
+                Ok(Slices::Large(reader, range)) => {
+                    results[indexes[0]] = read_large(py, process, path, reader, range)?;
+                }
+                Err(error) => {
+                    indexes.into_iter().for_each(|index| results[index] = exception(py, error.clone(), path));
+                }
             }
         }
         py.check_signals()?;
@@ -171,10 +217,10 @@ pub(crate) fn write_files(
     let real = prepare_all(client, py, files.iter().map(|(path, _)| path))?;
     let mut jobs: Vec<Job<'_>> = Vec::new();
     for ((path, buffer), real) in files.iter().zip(real) {
-        let bytes = copied(py, buffer)?;
+        let bytes = borrowed(buffer)?;
         let job = async move {
             let mut file = NewFile::create(cluster, real, replace, 0o666).await?;
-            file.writer.write_bytes(bytes).await?;
+            write_copy(&mut file.writer, bytes).await?;
             Ok(file.close().await?)
         };
         jobs.push((path, Box::pin(job)));

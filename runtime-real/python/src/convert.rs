@@ -38,6 +38,15 @@ pub(crate) fn copied(py: Python<'_>, buffer: &PyBuffer<u8>) -> PyResult<Bytes> {
     buffer.to_vec(py).map(Bytes::from)
 }
 
+/// Returns the memory of a buffer, for a call that copies it piece by piece.
+pub(crate) fn borrowed(buffer: &PyBuffer<u8>) -> PyResult<&[u8]> {
+    let memory =
+        buffer.as_slice_ptr().ok_or_else(|| PyTypeError::new_err("the buffer must be contiguous"))?;
+    // SAFETY: the export keeps the memory in place. As with `os.write`, the caller must not let other threads
+    // change it during the call.
+    Ok(unsafe { memory.as_ref() })
+}
+
 /// Runs `fill` on the memory of a writable buffer.
 pub(crate) fn with_writable<R>(
     buffer: &PyBuffer<u8>,

@@ -6,6 +6,7 @@ mod client;
 mod convert;
 mod feeds;
 mod logs;
+mod memory;
 mod overwrite;
 mod process;
 mod reader;

@@ -12,6 +12,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use crate::convert::{Failure, Path, with_writable};
+use crate::memory::{Target, new_bytes, read_into};
 use crate::process::Process;
 use crate::slot::Slot;
 
@@ -29,17 +30,16 @@ struct Open {
 
 impl Open {
     /// Fills `buffer`, which must end within the file.
-    async fn fill(&mut self, mut at: u64, mut buffer: &mut [u8]) -> Result<()> {
-        let is_sequential = std::mem::replace(&mut self.end, at + buffer.len() as u64) == at;
-        if !is_sequential && buffer.len() >= DIRECT_BYTES {
-            return self.sequential.read_into(at, buffer).await.map(drop);
+    async fn fill(&mut self, mut at: u64, buffer: &mut impl Target) -> Result<()> {
+        let is_sequential = std::mem::replace(&mut self.end, at + buffer.missing() as u64) == at;
+        if !is_sequential && buffer.missing() >= DIRECT_BYTES {
+            return read_into(&self.sequential, at, buffer).await;
         }
-        while !buffer.is_empty() {
+        while buffer.missing() > 0 {
             let bytes = self.peek(at).await?;
-            let (head, tail) = buffer.split_at_mut(bytes.len().min(buffer.len()));
-            head.copy_from_slice(&bytes[..head.len()]);
-            at += head.len() as u64;
-            buffer = tail;
+            let count = bytes.len().min(buffer.missing());
+            buffer.push(&bytes[..count]);
+            at += count as u64;
         }
         Ok(())
     }
@@ -132,13 +132,13 @@ impl Reader {
 
     fn read<'py>(&self, py: Python<'py>, size: i64) -> PyResult<Bound<'py, PyBytes>> {
         self.advance(py, size, |open, at, count| {
-            Ok((PyBytes::new_with(py, count, |buffer| self.slot.wait(py, open.fill(at, buffer)))?, count))
+            Ok((new_bytes(py, count, |buffer| self.slot.wait(py, open.fill(at, buffer)))?, count))
         })
     }
 
     fn readinto(&self, py: Python<'_>, buffer: PyBuffer<u8>) -> PyResult<usize> {
         self.advance(py, buffer.len_bytes() as i64, |open, at, count| {
-            with_writable(&buffer, |buffer| self.slot.wait(py, open.fill(at, &mut buffer[..count])))
+            with_writable(&buffer, |buffer| self.slot.wait(py, open.fill(at, &mut &mut buffer[..count])))
                 .map(|()| (count, count))
         })
     }
@@ -171,7 +171,7 @@ impl Reader {
                     return Ok(first.slice(..count));
                 }
                 let mut buffer = vec![0; count];
-                open.fill(at, &mut buffer).await.map(|()| buffer.into())
+                open.fill(at, &mut buffer.as_mut_slice()).await.map(|()| buffer.into())
             };
             Ok((Buffer(self.slot.wait(py, read)?), count))
         })
@@ -184,8 +184,8 @@ impl Reader {
             let open = locked.file()?;
             if open.sequential.is_length_unknown() {
                 // A reopened reader would take the upper bound for the end of the file.
-                return PyBytes::new_with(py, count, |buffer| {
-                    self.slot.wait(py, open.sequential.read_into(offset, buffer)).map(drop)
+                return new_bytes(py, count, |buffer| {
+                    self.slot.wait(py, read_into(&open.sequential, offset, buffer))
                 });
             }
             match &open.shared {
@@ -197,7 +197,7 @@ impl Reader {
                 }
             }
         };
-        PyBytes::new_with(py, count, |buffer| self.slot.wait(py, shared.read_into(offset, buffer)).map(drop))
+        new_bytes(py, count, |buffer| self.slot.wait(py, read_into(&shared, offset, buffer)))
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_client::{File, FileAppender};
+use cairn_client::{File, FileAppender, FileWriter};
 use pyo3::buffer::PyBuffer;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tokio::io::AsyncWriteExt;
 
-use crate::convert::{Failure, Path, copied};
+use crate::convert::{Failure, Path, borrowed, copied};
 use crate::overwrite::NewFile;
 use crate::process::Process;
 use crate::reader::sought;
@@ -19,6 +19,13 @@ use crate::slot::Slot;
 const FRAME_BYTES: usize = 64 << 10;
 /// A large buffer is copied and sent in parts of this size, so that it is never in memory twice.
 const PART_BYTES: usize = 4 << 20;
+
+pub(crate) async fn write_copy(writer: &mut FileWriter, bytes: &[u8]) -> cairn_client::Result<()> {
+    for part in bytes.chunks(PART_BYTES) {
+        writer.write_bytes(Bytes::copy_from_slice(part)).await?;
+    }
+    Ok(())
+}
 
 pub(crate) enum Sink {
     /// A file that appears when it is closed.
@@ -38,11 +45,7 @@ impl Sink {
     async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Sink::New(file) if bytes.len() < FRAME_BYTES => file.writer.write_all(bytes).await?,
-            Sink::New(file) => {
-                for part in bytes.chunks(PART_BYTES) {
-                    file.writer.write_bytes(Bytes::copy_from_slice(part)).await?;
-                }
-            }
+            Sink::New(file) => write_copy(&mut file.writer, bytes).await?,
             Sink::End(file) => file.write_all(bytes).await?,
         }
         Ok(())
@@ -66,12 +69,7 @@ impl Writer {
     }
 
     fn write(&self, py: Python<'_>, data: PyBuffer<u8>) -> PyResult<()> {
-        let memory = data
-            .as_slice_ptr()
-            .ok_or_else(|| pyo3::exceptions::PyTypeError::new_err("the buffer must be contiguous"))?;
-        // SAFETY: the export keeps the memory in place. As with `os.write`, the caller must not let other
-        // threads change it during the call.
-        let bytes = unsafe { memory.as_ref() };
+        let bytes = borrowed(&data)?;
         self.0.change(py, |sink| self.0.wait(py, sink.write(bytes)))
     }
 

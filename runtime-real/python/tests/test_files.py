@@ -145,3 +145,17 @@ def test_a_pickled_reader_never_returns_other_contents(fs, root):
     with pytest.raises(OSError) as raised:
         pickle.loads(pickled)
     assert raised.value.errno == errno.ESTALE
+
+
+def test_large_reads_return_exactly_their_range(fs, root):
+    data = random.Random(4).randbytes(35 << 20)
+    fs.pipe({f"{root}/f": data, f"{root}/empty": b""})
+    paths = [f"{root}/f", f"{root}/missing", f"{root}/empty"]
+    for start, end in [(None, None), (7, 1 << 40), (3, -5)]:
+        large, missing, empty = fs.cat_ranges(paths, start, end)
+        assert large == data[start:end] and isinstance(missing, FileNotFoundError) and empty == b""
+    with fs.open(f"{root}/f") as file:
+        assert file.read_at(1, len(data)) == data[1:]
+        assert file.read() == data
+        file.seek(9)
+        assert file.read() == data[9:]
