@@ -507,7 +507,7 @@ fn lone_writer_never_waits() {
 }
 
 #[test]
-fn batch_waits_at_most_two_milliseconds_for_a_writer_that_does_not_return() {
+fn wait_for_an_absent_writer_is_limited_to_two_milliseconds() {
     let mut s = tail_after_commit(50);
     s.pass(1);
     assert_eq!(s.sent(), NONE);
