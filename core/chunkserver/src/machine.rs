@@ -66,6 +66,7 @@ impl Machine for Chunkserver {
             (self.flush_wake(), "lazy sync"),
             (volume_sync, "sync of a volume"),
             (self.decodes.wake(), "late shard"),
+            (self.store.replicas.gate_wake(), "batches at a gate"),
         ]
         .into_iter()
         .filter_map(|(at, reason)| Some((at?, reason)))
@@ -110,6 +111,7 @@ impl Chunkserver {
         }
         self.store.write_back_due(&mut self.cx);
         self.with_decodes(|decodes, env| decodes.decodes_due(env));
+        pipeline::gates_due(&mut self.read_context());
         if self.next_housekeeping <= self.cx.now {
             self.next_housekeeping = self.cx.now + HOUSEKEEPING_INTERVAL;
             self.watch_disks();
