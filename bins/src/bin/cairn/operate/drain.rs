@@ -69,12 +69,12 @@ fn still_needed_for(status: &ClusterStatus, server: ServerId, address: &str) -> 
     let reason = match entry {
         Some(entry) if !entry.draining => "is no longer draining: the drain was cancelled",
         Some(entry) if entry.live => return Ok(entry.needed_for),
+        // It has not yet registered with a leader that has just started.
+        _ if status.starting => return Ok(None),
         Some(_) => {
             "died before it was drained; its chunks are re-replicated from other chunkservers, and \
             `cairn fsck` lists those that lack replicas"
         }
-        // It has not yet registered with a master that has just started.
-        None if status.starting => return Ok(None),
         None => "is gone, and no chunk needs it",
     };
     Err(Exit::Failed.because(format!("{address} {reason}")))
