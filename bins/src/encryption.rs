@@ -7,7 +7,8 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, usage};
 use runtime_real::config::MasterOptions;
 use runtime_real::encryption::{
-    Encryption, EncryptionKind, EncryptionSettings, IfBlank, describe_lock, inspect, protects,
+    Encryption, EncryptionKind, EncryptionSettings, IfBlank, describe_lock, inspect, inspect_nearest,
+    protects,
 };
 
 use crate::inspect::print_notice;
@@ -39,10 +40,10 @@ pub(crate) fn encrypt(out: &mut impl Write, options: &MasterOptions, directory: 
     }
 }
 
-/// Fails for a locked directory, which would otherwise seem to lack its files.
-pub(crate) fn check_unlocked(directory: &Path) -> Result<()> {
-    match inspect(directory) {
-        Ok(state) if state.locked => {
+/// Fails for a path at or below a locked directory, which would otherwise seem to be missing.
+pub(crate) fn check_unlocked(path: &Path) -> Result<()> {
+    match inspect_nearest(path) {
+        Some((directory, state)) if state.locked => {
             let path = directory.display();
             let remedy = format!("`cairn-master --config FILE encrypt {path}` unlocks it");
             Err(usage(format!("{path} {}; {remedy}", describe_lock(state))))
@@ -70,4 +71,15 @@ pub(crate) fn check_copy(options: &MasterOptions, from: &Path, to: &Path, flag: 
     // Earlier releases ran on LUKS without knowing it, and their backup jobs must keep working.
     print_notice(&format!("warning: {finding}, and will hold names and secrets; {flag} silences this"));
     Ok(())
+}
+
+/// Warns if a copy needs another key than its original, which the operator may have retired.
+pub(crate) fn warn_of_other_key(from: &Path, to: &Path) {
+    let key_of = |path| inspect_nearest(path).and_then(|(_, state)| state.key);
+    if let (Some(original), Some(copy)) = (key_of(from), key_of(to))
+        && original != copy
+    {
+        let (from, to) = (from.display(), to.display());
+        print_notice(&format!("warning: {to} is encrypted with another key ({copy}) than {from}; keep both"));
+    }
 }

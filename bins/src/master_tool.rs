@@ -9,7 +9,7 @@ use clap::Subcommand;
 
 use crate::authority::SecureArgs;
 use crate::daemon::MasterArgs;
-use crate::encryption::{check_copy, check_unlocked, encrypt};
+use crate::encryption::{check_copy, check_unlocked, encrypt, warn_of_other_key};
 use crate::inspect::{InspectArgs, print_checkpoint, print_log};
 use crate::replay::{ReplayArgs, replay};
 use crate::{audit, authority, backup};
@@ -73,6 +73,7 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
             | MasterTool::Secure(_)
             | MasterTool::Encrypt { .. }
             | MasterTool::Backup { .. }
+            | MasterTool::Restore { .. }
     );
     if !uses_settings && args != MasterArgs::default() {
         return Err(usage("this tool takes only a directory; remove the options before its name"));
@@ -80,7 +81,9 @@ pub fn run_tool(tool: &MasterTool, args: MasterArgs) -> Result<()> {
     let options = args.options()?;
     let mut out = BufWriter::new(std::io::stdout().lock());
     let copy = |from: &Path, to: &Path, allows_plain: bool| {
+        check_unlocked(from)?;
         check_unlocked(to)?;
+        warn_of_other_key(from, to);
         if !allows_plain {
             check_copy(&options, from, to, "--unencrypted")?;
         }

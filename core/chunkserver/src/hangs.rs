@@ -74,7 +74,7 @@ impl Chunkserver {
             self.store.fail_stream(
                 &mut self.cx,
                 chunk,
-                ChunkError::Disk { chunk, error: "the disk hangs".into() },
+                ChunkError::Disk { chunk, error: "the disk hangs or is locked".into() },
             );
         }
         self.reads.fail_hung_reads(&mut self.cx, &self.store);

@@ -140,7 +140,7 @@ fn classify(status: &ClusterStatus, quorum: u8) -> Health {
         Health::MasterDegraded
     } else if disks_out(status).next().is_some() {
         Health::DiskOut
-    } else if directories(status).any(|directory| directory.encryption.is_some_and(|state| state.key_lost)) {
+    } else if with_lost_keys(status).next().is_some() {
         Health::KeyLost
     } else if slow(status).next().is_some() {
         Health::Slow
@@ -236,23 +236,33 @@ pub struct DataDirectory<'a> {
     /// The path of a volume, which is empty if the chunkserver does not report it. `None` for a master.
     pub volume: Option<&'a str>,
     pub encryption: Option<Encryption>,
+    /// Whether its daemon is live. Otherwise, `encryption` is what it last reported.
+    pub live: bool,
 }
 
-/// Returns the directories of all masters, and then those of the live chunkservers.
+/// Returns the directories of all masters, and then those of the chunkservers.
 pub fn directories(status: &ClusterStatus) -> impl Iterator<Item = DataDirectory<'_>> {
     let of_masters = status.masters.iter().map(|master| DataDirectory {
         address: &master.address,
         volume: None,
         encryption: master.encryption,
+        live: master.live,
     });
-    let of_servers = status.servers.iter().filter(|server| server.live).flat_map(|server| {
+    let of_servers = status.servers.iter().flat_map(|server| {
         server.volumes.iter().enumerate().map(|(index, volume)| DataDirectory {
             address: &server.address,
             volume: Some(server.paths.get(index).map_or("", |path| path)),
             encryption: volume.encryption,
+            live: server.live,
         })
     });
     of_masters.chain(of_servers)
+}
+
+/// Returns the directories of live daemons whose key source does not supply their key.
+pub fn with_lost_keys(status: &ClusterStatus) -> impl Iterator<Item = DataDirectory<'_>> {
+    directories(status)
+        .filter(|directory| directory.live && directory.encryption.is_some_and(|state| state.key_lost))
 }
 
 /// Returns whether the cluster requires encryption or has an encrypted disk. Copies of its data then deserve

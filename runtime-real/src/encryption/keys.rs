@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use super::fscrypt::KEY_BYTES;
@@ -18,6 +19,9 @@ const MAX_TEXT_BYTES: usize = 16 * 1024;
 /// A user may add only 200 keys to the kernel, for all disks together.
 const MAX_KEYS: usize = 8;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the output of a command that has exited is still read. An agent that it has started may keep the
+/// pipes open.
+const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 /// How much of a command's standard error is quoted, in characters.
 const MAX_QUOTED: usize = 300;
 
@@ -144,12 +148,12 @@ async fn read_file(path: &Path) -> Result<Keys, KeyError> {
     result.map_err(|error| KeyError::File { path: path.to_owned(), error })?
 }
 
-/// Reads until the end, or until the buffer is full. The pipe is closed in either case.
-async fn read_pipe(pipe: Option<impl AsyncRead + Unpin>) -> Zeroizing<Vec<u8>> {
+/// Reads until the end, until the buffer is full, or until `stop`. The pipe is closed in any case.
+async fn read_pipe(pipe: Option<impl AsyncRead + Unpin>, stop: &CancellationToken) -> Zeroizing<Vec<u8>> {
     let mut text = buffer();
     let mut length = 0;
     if let Some(mut pipe) = pipe {
-        while let Ok(count @ 1..) = pipe.read(&mut text[length..]).await {
+        while let Some(Ok(count @ 1..)) = stop.run_until_cancelled(pipe.read(&mut text[length..])).await {
             length += count;
         }
     }
@@ -178,7 +182,18 @@ async fn run_command(words: &[String]) -> Result<Keys, KeyError> {
         .process_group(0);
     let mut child = command.spawn().map_err(KeyError::Spawn)?;
     let mut group = RunningGroup(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    let (output, messages) = tokio::join!(read_pipe(child.stdout.take()), read_pipe(child.stderr.take()));
+    let (stdout, stderr, stop) = (child.stdout.take(), child.stderr.take(), CancellationToken::new());
+    let stop_after_exit = async {
+        let _ = child.wait().await;
+        tokio::time::sleep(OUTPUT_GRACE).await;
+        stop.cancel();
+        std::future::pending().await
+    };
+    let (output, messages) = tokio::select! {
+        biased;
+        both = async { tokio::join!(read_pipe(stdout, &stop), read_pipe(stderr, &stop)) } => both,
+        never = stop_after_exit => never,
+    };
     let status = child.wait().await.map_err(KeyError::Spawn)?;
     group.0 = None;
     if status.success() || output.len() > MAX_TEXT_BYTES {
@@ -232,6 +247,13 @@ mod tests {
         let error = shell(script).fetch().await.err().unwrap();
         let text = error.to_string();
         assert!(error.is_transient() && text.contains("vault sealed") && !text.contains("abab"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn command_may_leave_a_program_running() {
+        // The loop ends once nobody reads its pipe.
+        let script = "(while echo >&2; do sleep 1; done) & printf 'ab%.0s' $(seq 64)";
+        assert_eq!(shell(script).fetch().await.unwrap().all(), [[0xab; KEY_BYTES]]);
     }
 
     #[tokio::test]

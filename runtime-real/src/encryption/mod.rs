@@ -11,7 +11,7 @@ mod unlock;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub use cairn_core::message::{Encryption, EncryptionKind};
 pub use devices::is_on_luks;
@@ -24,11 +24,16 @@ pub fn inspect(path: &Path) -> io::Result<Encryption> {
     inspect_open(&File::open(path)?)
 }
 
-/// Returns whether files that are created at or below `path`, which need not exist yet, are encrypted.
+/// Returns the nearest directory at or above `path`, which need not exist or be visible, and what protects it.
+pub fn inspect_nearest(path: &Path) -> Option<(PathBuf, Encryption)> {
+    let path = std::path::absolute(path).ok()?;
+    let directory = path.ancestors().find(|ancestor| ancestor.is_dir())?;
+    Some((directory.to_owned(), inspect(directory).ok()?))
+}
+
+/// Returns whether files that are created at or below `path` are encrypted.
 pub fn protects(path: &Path) -> bool {
-    let Ok(path) = std::path::absolute(path) else { return false };
-    let existing = path.ancestors().find(|ancestor| ancestor.is_dir());
-    existing.and_then(|directory| inspect(directory).ok()).is_some_and(Encryption::is_encrypted)
+    inspect_nearest(path).is_some_and(|(_, state)| state.is_encrypted())
 }
 
 /// Explains that a directory is locked.

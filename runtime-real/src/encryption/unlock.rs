@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cairn_core::message::KeyId;
 use rustix::io::Errno;
 
 use super::keys::{KeyError, KeySource, Keys};
-use super::{Encryption, EncryptionKind, describe_lock, devices, fscrypt, inspect_open};
+use super::{Encryption, EncryptionKind, describe_lock, devices, fscrypt, inspect, inspect_open};
 use crate::config::{ChunkserverOptions, ConfigError, MasterOptions};
 use crate::daemon::StartError;
 use crate::directory::{self, Kind};
@@ -124,11 +124,22 @@ impl EncryptionSettings {
                 states.push(None);
                 continue;
             };
-            self.check_key_file(path, &directory)?;
             let mut state = self.refresh(&directory, keys).map_err(|error| unusable(path, error))?;
             let has_data = !state.locked && directory::has_data(path, self.kind);
             let is_new = !has_data && fscrypt::policy(directory.as_fd()).is_none();
-            if is_new && if_blank == IfBlank::Encrypt && state.kind != EncryptionKind::Memory {
+            let encrypts = is_new && if_blank == IfBlank::Encrypt && state.kind != EncryptionKind::Memory;
+            if encrypts || state.key.is_some() {
+                self.check_key_file(path, &directory)?;
+            }
+            if has_data && let Some(child) = plain_child(path, state) {
+                if state.kind == EncryptionKind::Fscrypt {
+                    let what =
+                        "is a link or a mount that is not encrypted; move its files into the data directory";
+                    return Err(unusable(&child, what));
+                }
+                state.kind = if self.is_declared { EncryptionKind::Declared } else { EncryptionKind::None };
+            }
+            if encrypts {
                 match (&self.source, keys, key_error) {
                     (Some(source), Some(keys), _) => match encrypt(source, keys, &directory).await {
                         Ok(()) => {
@@ -203,6 +214,15 @@ impl EncryptionSettings {
         );
         Err(ConfigError::Value { key: "encryption_key_file", what })
     }
+}
+
+/// Returns a subdirectory that lacks the encryption that was detected for `path`.
+fn plain_child(path: &Path, state: Encryption) -> Option<PathBuf> {
+    if !matches!(state.kind, EncryptionKind::Fscrypt | EncryptionKind::DmCrypt) {
+        return None;
+    }
+    let mut children = std::fs::read_dir(path).ok()?.flatten().map(|entry| entry.path());
+    children.find(|child| child.is_dir() && inspect(child).is_ok_and(|state| !state.is_encrypted()))
 }
 
 /// Opening a pipe would wait for its writer.

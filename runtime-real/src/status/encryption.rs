@@ -1,8 +1,11 @@
 //! Describes the encryption of a cluster's directories.
 
-use cairn_core::health::{DataDirectory, directories, uses_encryption};
+use cairn_core::health::{DataDirectory, directories, uses_encryption, with_lost_keys};
 use cairn_core::message::{ClusterStatus, Encryption};
 use serde_json::{Value, json};
+
+/// How many directories a headline names.
+const MAX_NAMED: usize = 4;
 
 /// Returns the one-line summary, or `None` if the cluster does not use encryption.
 pub fn encryption_summary(status: &ClusterStatus) -> Option<String> {
@@ -27,14 +30,27 @@ pub fn encryption_label(encryption: Option<Encryption>) -> String {
     }
 }
 
-/// Names the directories that would stay locked after a reboot.
-pub(super) fn with_lost_keys(status: &ClusterStatus) -> Vec<String> {
-    let is_lost = |directory: &DataDirectory| directory.encryption.is_some_and(|state| state.key_lost);
-    let name = |directory: DataDirectory| match directory.volume {
-        Some(path) => format!("{} {path}", directory.address),
-        None => format!("the master {}", directory.address),
+/// Returns the warnings about lost keys: for the directories that are locked, and for those that still work.
+pub(super) fn key_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    let names = |is_locked: bool| {
+        let name = |directory: DataDirectory| match directory.volume {
+            Some(path) => format!("{} {path}", directory.address),
+            None => format!("the master {}", directory.address),
+        };
+        let matches =
+            |directory: &DataDirectory| directory.encryption.is_some_and(|state| state.locked == is_locked);
+        let names: Vec<String> = with_lost_keys(status).filter(matches).map(name).collect();
+        match names.len() {
+            0 => None,
+            1..=MAX_NAMED => Some(names.join(", ")),
+            count => Some(format!("{} and {} more", names[..MAX_NAMED].join(", "), count - MAX_NAMED)),
+        }
     };
-    directories(status).filter(is_lost).map(name).collect()
+    let locked = names(true).map(|names| format!("LOCKED: restore the key of {names}"));
+    let lost = names(false).map(|names| {
+        format!("KEY LOST: after a reboot, no key would unlock {names}; restore it, or move the data now")
+    });
+    locked.into_iter().chain(lost)
 }
 
 pub(super) fn encryption_json(encryption: Option<Encryption>) -> Value {

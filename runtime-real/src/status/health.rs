@@ -60,6 +60,14 @@ pub fn away(status: &ClusterStatus) -> Vec<String> {
 
 /// Describes the state that [`health`] returned, and what to do about it.
 pub fn headline(status: &ClusterStatus, health: Health) -> String {
+    // No other state may hide a lost key, because the next reboot makes it final.
+    let warnings = super::encryption::key_warnings(status);
+    let mut sentences: Vec<String> = warnings.collect();
+    sentences.insert(if health == Health::KeyLost { sentences.len() } else { 0 }, state_text(status, health));
+    sentences.join(". ")
+}
+
+fn state_text(status: &ClusterStatus, health: Health) -> String {
     let under_replicated_count = status.under_replicated;
     let outlook = |first: Option<String>| with_outlook(status, first, is_repairing(status));
     let under_replicated = (under_replicated_count > 0)
@@ -135,11 +143,7 @@ pub fn headline(status: &ClusterStatus, health: Health) -> String {
             let out: Vec<String> = disks_out(status).collect();
             format!("DISK OUT: {}; all files are fully replicated on the others", out.join(", "))
         }
-        Health::KeyLost => format!(
-            "KEY LOST: after a reboot, no key would unlock {}; restore it, or move the data now. All files are \
-            fully replicated",
-            super::encryption::with_lost_keys(status).join(", ")
-        ),
+        Health::KeyLost => "All files are fully replicated".to_owned(),
         Health::Slow => {
             let slow: Vec<String> = slow(status).map(slowness).collect();
             format!("SLOW: {}; new chunks go elsewhere, all files are fully replicated", slow.join("; "))

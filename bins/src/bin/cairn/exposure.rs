@@ -26,7 +26,9 @@ pub(crate) async fn of_mirror_target(
     target: &Cluster,
 ) -> Result<Option<String>, ClientError> {
     let (source, target) = tokio::try_join!(source.status(), target.status())?;
-    let is_plain = |directory: &DataDirectory| !directory.encryption.is_some_and(Encryption::is_encrypted);
+    let is_plain = |directory: &DataDirectory| {
+        directory.live && !directory.encryption.is_some_and(Encryption::is_encrypted)
+    };
     let plain = directories(&target).filter(is_plain).count();
     let is_exposed = uses_encryption(&source) && !target.requires_encryption && plain > 0;
     Ok(is_exposed.then(|| {

@@ -17,7 +17,7 @@ use cairn_core_types::id::ChunkId;
 use cairn_core_types::message::{FromServer, ReplicaState, ToServer};
 use cairn_core_types::reached;
 
-const REASON: &str = "the disk hangs";
+const REASON: &str = "the disk hangs or is locked";
 
 /// A job that a copy is overtaking.
 #[derive(Clone, Debug, Hash)]

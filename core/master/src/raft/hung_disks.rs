@@ -69,11 +69,12 @@ impl HungDisks {
         for (op, request) in self.locks.take_due() {
             effects.push(Effect::Disk { op, request });
         }
-        if !self.is_hung && self.watch.is_overdue(VOLUME, timeout) {
+        let is_locked = self.locks.is_locked(VOLUME);
+        if !self.is_hung && (is_locked || self.watch.is_overdue(VOLUME, timeout)) {
             reached!("master.disk_hung");
             self.is_hung = true;
             effects.note(Level::Alarm, self.description());
-        } else if self.is_hung && self.watch.has_caught_up(VOLUME) {
+        } else if self.is_hung && !is_locked && self.watch.has_caught_up(VOLUME) {
             self.is_hung = false;
             effects.note(Level::Warn, "the disk of this master responds again");
         }
