@@ -36,11 +36,18 @@ pub(crate) struct Requirement {
     known: Arc<Mutex<Option<(Sse, Instant)>>>,
     /// Concurrent requests share one request to the master.
     refreshing: Arc<tokio::sync::Mutex<()>>,
+    /// Whether the last response may be outdated, like the rest of a stale read.
+    may_lag: bool,
 }
 
 impl Requirement {
     pub(crate) fn new(cluster: Cluster) -> Requirement {
-        Requirement { cluster, known: Arc::default(), refreshing: Arc::default() }
+        Requirement { cluster, known: Arc::default(), refreshing: Arc::default(), may_lag: false }
+    }
+
+    /// Returns a handle for stale reads, which must not wait for a leader.
+    pub(crate) fn lagging(&self) -> Requirement {
+        Requirement { may_lag: true, ..self.clone() }
     }
 
     fn known(&self) -> Option<(Sse, Instant)> {
@@ -73,14 +80,15 @@ impl Requirement {
         if request.headers.contains_key(HEADER) || request.uri.query().is_some_and(mentions) {
             return self.refresh().await.map_err(|error| s3_error_for(error, ""));
         }
-        if self.known().is_some_and(|(sse, _)| sse == Sse::Guaranteed) {
+        let last = self.known().map(|(sse, _)| sse).unwrap_or_default();
+        if last == Sse::Guaranteed && !self.may_lag {
             return Ok(self.refresh().await.unwrap_or_default());
         }
         if self.refreshing.try_lock().is_ok() {
             let requirement = self.clone();
             tokio::spawn(async move { requirement.refresh().await });
         }
-        Ok(Sse::Unavailable)
+        Ok(last)
     }
 }
 
@@ -88,7 +96,10 @@ impl Requirement {
 pub(crate) fn is_guaranteed(name: &str, value: &str) -> bool {
     match name.strip_prefix(HEADER.as_str()) {
         Some("") => value == ServerSideEncryption::AES256,
-        Some("-bucket-key-enabled") => value.eq_ignore_ascii_case("false"),
+        // As in S3, a bucket key has no effect without KMS.
+        Some("-bucket-key-enabled") => {
+            ["true", "false"].iter().any(|known| value.eq_ignore_ascii_case(known))
+        }
         _ => false,
     }
 }
@@ -135,10 +146,13 @@ pub(crate) fn check_bucket_default(requested: &ServerSideEncryptionConfiguration
         default.sse_algorithm.as_str() == ServerSideEncryption::AES256
             && default.kms_master_key_id.as_ref().is_none_or(String::is_empty)
     };
-    if !rule.apply_server_side_encryption_by_default.iter().all(is_aes256)
-        || rule.bucket_key_enabled == Some(true)
-    {
-        return Err(s3_error!(NotImplemented, "only AES256 is supported, without a KMS key or a bucket key"));
+    if !rule.apply_server_side_encryption_by_default.iter().all(is_aes256) {
+        return Err(s3_error!(NotImplemented, "only AES256 is supported, without a KMS key"));
+    }
+    let mut blocked =
+        rule.blocked_encryption_types.iter().flat_map(|types| types.encryption_type.iter().flatten());
+    if blocked.any(|kind| kind.as_str() != "SSE-C") {
+        return Err(s3_error!(NotImplemented, "customer keys (SSE-C) are always blocked"));
     }
     Ok(())
 }

@@ -195,7 +195,9 @@ impl Gateway {
         if let Some(cluster) = lagging {
             let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
             let buckets = Arc::new(store.buckets.through(cluster.clone()));
-            frontend.lagging = Some(Box::new(frontend_for(Store { cluster, keys, buckets, ..store })));
+            let encryption = store.encryption.lagging();
+            frontend.lagging =
+                Some(Box::new(frontend_for(Store { cluster, keys, buckets, encryption, ..store })));
         }
         let certificate = controls.certificate;
         if let Some(certificate) = &certificate {

@@ -19,7 +19,30 @@ const MAX_DEPTH: u32 = 16;
 /// counts as plain.
 pub fn is_on_luks(file: &File) -> bool {
     let devices = devices_of(file);
-    !devices.is_empty() && devices.iter().all(|device| crosses_luks(device, MAX_DEPTH))
+    let is_covered = |device: &PathBuf| crosses_luks(device, MAX_DEPTH) && !has_external_journal(device);
+    !devices.is_empty() && devices.iter().all(is_covered)
+}
+
+/// Returns whether the file system on a device keeps names or data on another one, which sysfs does not show.
+fn has_external_journal(device: &Path) -> bool {
+    let name = device.file_name().unwrap_or_default().to_string_lossy();
+    let task = fs::read_to_string(format!("/sys/fs/ext4/{name}/journal_task"));
+    if task.is_ok_and(|task| task.trim() != "<none>") {
+        // An internal journal is named after its device and inode.
+        let mut journals = fs::read_dir("/proc/fs/jbd2").into_iter().flatten().flatten();
+        return !journals
+            .any(|journal| journal.file_name().to_string_lossy().starts_with(&format!("{name}-")));
+    }
+    let number = fs::read_to_string(device.join("dev")).unwrap_or_default();
+    let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
+    has_xfs_side_device(&String::from_utf8_lossy(&mounts), number.trim())
+}
+
+fn has_xfs_side_device(mountinfo: &str, device_number: &str) -> bool {
+    let mounts = mountinfo.lines().filter(|line| line.split(' ').nth(2) == Some(device_number));
+    let mut options =
+        mounts.filter_map(|line| line.rsplit(' ').next()).flat_map(|options| options.split(','));
+    options.any(|option| option.starts_with("logdev=") || option.starts_with("rtdev="))
 }
 
 /// Returns whether someone who takes a disk of `data` can read `file` from it.
@@ -88,6 +111,13 @@ fn disks(device: &Path, depth: u32) -> Vec<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn external_log_is_attributed_to_its_own_file_system() {
+        let mounts = "30 1 254:0 / /a rw - xfs /dev/mapper/a rw,inode64,logdev=/dev/sdc,noquota\n\
+            31 1 254:1 / /logdev=b rw - xfs /dev/mapper/b rw,inode64,noquota\n";
+        assert!(has_xfs_side_device(mounts, "254:0") && !has_xfs_side_device(mounts, "254:1"));
+    }
 
     #[test]
     fn device_is_on_luks_only_if_every_path_to_a_disk_crosses_a_mapping() {

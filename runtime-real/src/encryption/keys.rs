@@ -182,16 +182,24 @@ async fn run_command(words: &[String]) -> Result<Keys, KeyError> {
         .process_group(0);
     let mut child = command.spawn().map_err(KeyError::Spawn)?;
     let mut group = RunningGroup(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    let (stdout, stderr, stop) = (child.stdout.take(), child.stderr.take(), CancellationToken::new());
+    let (stdout, mut stderr, stop) = (child.stdout.take(), child.stderr.take(), CancellationToken::new());
     let stop_after_exit = async {
         let _ = child.wait().await;
         tokio::time::sleep(OUTPUT_GRACE).await;
         stop.cancel();
         std::future::pending().await
     };
+    let read_messages = async {
+        let messages = read_pipe(stderr.as_mut(), &stop).await;
+        // A closed pipe would kill a verbose command.
+        if let Some(rest) = &mut stderr {
+            stop.run_until_cancelled(tokio::io::copy(rest, &mut tokio::io::sink())).await;
+        }
+        messages
+    };
     let (output, messages) = tokio::select! {
         biased;
-        both = async { tokio::join!(read_pipe(stdout, &stop), read_pipe(stderr, &stop)) } => both,
+        both = async { tokio::join!(read_pipe(stdout, &stop), read_messages) } => both,
         never = stop_after_exit => never,
     };
     let status = child.wait().await.map_err(KeyError::Spawn)?;
@@ -250,9 +258,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn command_may_leave_a_program_running() {
+    async fn command_may_be_verbose_and_leave_a_program_running() {
         // The loop ends once nobody reads its pipe.
-        let script = "(while echo >&2; do sleep 1; done) & printf 'ab%.0s' $(seq 64)";
+        let script = "(while echo >&2; do sleep 1; done) & seq 50000 >&2 && printf 'ab%.0s' $(seq 64)";
         assert_eq!(shell(script).fetch().await.unwrap().all(), [[0xab; KEY_BYTES]]);
     }
 

@@ -46,7 +46,7 @@ pub fn describe_lock(state: Encryption) -> String {
 
 fn inspect_open(directory: &File) -> io::Result<Encryption> {
     let policy = fscrypt::policy(directory.as_fd());
-    let kind = if policy.is_some_and(|policy| policy.is_aes_256) {
+    let kind = if policy.is_some_and(|policy| policy.is_aes_256 && policy.key.is_some()) {
         EncryptionKind::Fscrypt
     } else if crate::directory::is_in_memory(directory.as_fd()) {
         EncryptionKind::Memory

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::keys::KeySource;
 use super::unlock::log_lost_key;
-use super::{Encryption, EncryptionSettings, fscrypt};
+use super::{Encryption, EncryptionKind, EncryptionSettings, fscrypt, is_on_luks};
 
 /// How often the kernel is asked whether it still has the keys.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ struct Directory {
     state: Encryption,
 }
 
-/// Watches the directories of one daemon that have an fscrypt key.
+/// Watches the directories of one daemon that have an fscrypt key, or are on LUKS.
 pub(crate) struct KeyMonitor {
     settings: EncryptionSettings,
     directories: Vec<Directory>,
@@ -44,7 +44,7 @@ impl KeyMonitor {
         directories: impl Iterator<Item = (&'a Path, Option<Encryption>)>,
     ) -> KeyMonitor {
         let open = |(index, (path, state)): (u16, (&Path, Option<Encryption>))| {
-            let state = state.filter(|state| state.key.is_some())?;
+            let state = state.filter(|state| state.key.is_some() || state.kind == EncryptionKind::DmCrypt)?;
             Some(Directory { index, path: path.to_owned(), file: File::open(path).ok()?, state })
         };
         KeyMonitor { settings, directories: (0..).zip(directories).filter_map(open).collect() }
@@ -61,7 +61,8 @@ impl KeyMonitor {
             {
                 let fetched = source.fetch().await;
                 last_fetch = Instant::now();
-                for directory in &mut self.directories {
+                for directory in self.directories.iter_mut().filter(|directory| directory.state.key.is_some())
+                {
                     let Ok(state) = self.settings.refresh(&directory.file, fetched.as_ref().ok()) else {
                         continue;
                     };
@@ -79,8 +80,13 @@ impl KeyMonitor {
             let mut state = directory.state;
             if let Some(Ok(has_key)) = state.key.map(|key| fscrypt::has_key(directory.file.as_fd(), key)) {
                 state.locked = !has_key;
-                directory.update(state, report);
             }
+            // An operator can add a plain device to a mounted file system. Look twice, because sysfs changes in
+            // several steps.
+            if state.kind == EncryptionKind::DmCrypt && !(0..2).any(|_| is_on_luks(&directory.file)) {
+                state.kind = self.settings.kind_of_plain();
+            }
+            directory.update(state, report);
         }
     }
 
@@ -108,6 +114,8 @@ impl Directory {
                 alarm = true,
                 "{path} is locked, and intact: its key ({state}) was removed from the kernel"
             );
+        } else if state.kind != previous.kind {
+            tracing::warn!("{path}: its devices have changed; encryption: {state}");
         } else if !state.locked && !state.key_lost {
             tracing::info!("{path} has its key again");
         }

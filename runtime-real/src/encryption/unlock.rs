@@ -137,7 +137,7 @@ impl EncryptionSettings {
                         "is a link or a mount that is not encrypted; move its files into the data directory";
                     return Err(unusable(&child, what));
                 }
-                state.kind = if self.is_declared { EncryptionKind::Declared } else { EncryptionKind::None };
+                state.kind = self.kind_of_plain();
             }
             if encrypts {
                 match (&self.source, keys, key_error) {
@@ -185,10 +185,15 @@ impl EncryptionSettings {
         }
         let mut state = inspect_open(directory)?;
         state.key_lost = state.key.is_some() && self.source.is_some() && !is_supplied;
-        if self.is_declared && !state.is_encrypted() {
-            state.kind = EncryptionKind::Declared;
+        if !state.is_encrypted() {
+            state.kind = self.kind_of_plain();
         }
         Ok(state)
+    }
+
+    /// Returns what to report for a directory where no encryption is detected.
+    pub(super) fn kind_of_plain(&self) -> EncryptionKind {
+        if self.is_declared { EncryptionKind::Declared } else { EncryptionKind::None }
     }
 
     /// Returns a directory's state and why the key source fails, if it does. It writes nothing, but unlocks
@@ -237,8 +242,12 @@ fn needs_key(path: &Path, error: &KeyError) -> StartError {
 fn refusal(error: &io::Error) -> String {
     let is_quota = Errno::from_io_error(error) == Some(Errno::DQUOT);
     format!(
-        "the kernel refuses the key: {error}{}",
-        if is_quota { "; raise kernel.keys.maxkeys" } else { "" }
+        "fscrypt fails: {error}{}",
+        if is_quota {
+            "; this user has too many keys, so raise kernel.keys.maxkeys and maxbytes"
+        } else {
+            ""
+        }
     )
 }
 

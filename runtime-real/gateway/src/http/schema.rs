@@ -46,7 +46,8 @@ pub(super) const CORS: Schema = &[
 pub(super) const ENCRYPTION: Schema = &[
     (TOP, &["ServerSideEncryptionConfiguration?"]),
     ("ServerSideEncryptionConfiguration", &["Rule"]),
-    ("Rule", &["ApplyServerSideEncryptionByDefault?", "BucketKeyEnabled?"]),
+    ("Rule", &["ApplyServerSideEncryptionByDefault?", "BucketKeyEnabled?", "BlockedEncryptionTypes?"]),
+    ("BlockedEncryptionTypes", &["EncryptionType*"]),
     ("ApplyServerSideEncryptionByDefault", &["SSEAlgorithm", "KMSMasterKeyID?"]),
 ];
 
