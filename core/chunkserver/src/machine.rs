@@ -251,6 +251,9 @@ impl Chunkserver {
     fn on_disk_done(&mut self, op: OpId, result: DiskResult) {
         let Some(continuation) = self.cx.out.take_continuation(op) else { return };
         let name_change = self.cx.out.take_name_change(op);
+        if let Some(request) = &name_change {
+            self.quarantine.on_name_changed(&self.cx, &mut self.store, request, &result);
+        }
         let resumed = self.store.volumes.on_disk_result(&mut self.cx, continuation, name_change, result);
         self.route_events();
         let Some((continuation, result)) = resumed else { return };

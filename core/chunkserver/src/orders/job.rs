@@ -77,7 +77,6 @@ impl Job {
             return Err(error);
         }
         let Some(request) = self.script.next() else { return Ok(true) };
-        env.quarantine.schedule_purge(env.cx, env.store, &request);
         self.start_disk_op(env, request);
         Ok(false)
     }

@@ -287,7 +287,6 @@ impl Quarantine {
                 }
                 continue;
             };
-            self.schedule_purge(cx, store, &request);
             return cx.out.disk(request, Continuation::DuplicateMoved);
         }
     }

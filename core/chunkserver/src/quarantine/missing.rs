@@ -10,8 +10,6 @@ use super::{Quarantine, purge_due};
 use crate::context::Context;
 use crate::out::Continuation;
 use crate::store::Store;
-use crate::volume::names;
-use crate::volume::names::ChunkFile;
 use cairn_core_types::disk::{DiskError, DiskPath, DiskRequest, DiskResult};
 use cairn_core_types::machine::Level;
 use cairn_core_types::time::{Span, Time};
@@ -66,11 +64,7 @@ impl Quarantine {
         result: &DiskResult,
     ) {
         let Some(mut round) = self.missing.round.take() else { return };
-        let is_moving = names::quarantined_chunk(path).is_some_and(|ChunkFile { chunk, .. }| {
-            store.locks.is_locked(chunk) || self.duplicates.is_moving(chunk)
-        });
-        let is_missing =
-            *result == Err(DiskError::NotFound) && !is_moving && store.volumes[path.volume].is_ready();
+        let is_missing = *result == Err(DiskError::NotFound) && store.volumes[path.volume].is_ready();
         // A purge may have changed the queue meanwhile.
         match self.purges.get(round.position).filter(|purge| is_missing && purge.path == *path) {
             Some(purge) => {

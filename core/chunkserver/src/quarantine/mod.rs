@@ -74,11 +74,18 @@ impl Quarantine {
         self.duplicates.len()
     }
 
-    /// Schedules a purge if `request` moves a file to the quarantine. The delay thus starts with the move
-    /// itself, however long that was held up.
-    pub(super) fn schedule_purge(&mut self, cx: &Context, store: &mut Store, request: &DiskRequest) {
+    /// Schedules a purge if `request` may have moved a file to the quarantine. The delay thus starts once the
+    /// file is there, however long its move was held up, and however often it was repeated.
+    pub(super) fn on_name_changed(
+        &mut self,
+        cx: &Context,
+        store: &mut Store,
+        request: &DiskRequest,
+        result: &DiskResult,
+    ) {
         if let DiskRequest::Rename { to, .. } = request
             && names::is_purgeable(to)
+            && *result != Err(DiskError::NotFound)
         {
             let data = names::quarantined_chunk(to).filter(|file| !file.is_sidecar);
             let bytes = data
@@ -89,7 +96,7 @@ impl Quarantine {
         }
     }
 
-    /// Queues the purge of a file that is in the quarantine or is being moved there.
+    /// Queues the purge of a file that is in the quarantine.
     pub(super) fn queue_purge(&mut self, store: &mut Store, purge: Purge) {
         store.volumes[purge.path.volume].add_quarantined(purge.bytes);
         self.purges.push_back(purge);
@@ -136,7 +143,7 @@ impl Quarantine {
             let journal = &store.journals[path.volume];
             let file = names::quarantined_chunk(&path);
             if file.is_some_and(|ChunkFile { chunk, .. }| self.duplicates.is_moving(chunk)) {
-                // The removal could overtake the rename, and miss the file.
+                // The journal has not forgotten the duplicate yet.
                 self.purges.push_back(retry);
                 continue;
             }
@@ -183,12 +190,7 @@ impl Quarantine {
         result: &DiskResult,
     ) {
         let PurgedFile { path, bytes } = file;
-        // After a clock jump, the purge may be due before the file has been moved.
-        let is_moving = || {
-            names::quarantined_chunk(&path)
-                .is_some_and(|ChunkFile { chunk, .. }| store.locks.is_locked(chunk))
-        };
-        let still_exists = result.as_ref().is_err_and(|error| *error != DiskError::NotFound || is_moving());
+        let still_exists = result.as_ref().is_err_and(|error| *error != DiskError::NotFound);
         if still_exists && store.volumes[path.volume].is_ready() {
             reached!("quarantine.not_purged");
             self.purges.push_back(Purge { due: cx.now + PURGE_RETRY_INTERVAL, path, bytes });

@@ -324,10 +324,7 @@ impl Recovery {
     /// Starts the script's next step, or the next phase if the script is finished.
     pub(super) fn run_script(&mut self, env: &mut RecoveryContext, volume: u16) {
         match self.script.next() {
-            Some(request) => {
-                env.quarantine.schedule_purge(env.cx, env.store, &request);
-                start_disk_op(env.cx, volume, 0, request);
-            }
+            Some(request) => start_disk_op(env.cx, volume, 0, request),
             None if self.phase == Phase::Formatting => self.read_root(env.cx, volume),
             None if self.phase == Phase::Restoring => self.phase = Phase::Listed,
             None if self.phase == Phase::Installing => self.repair(env, volume),

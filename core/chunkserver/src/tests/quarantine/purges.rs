@@ -54,11 +54,32 @@ fn failed_purge_is_retried() {
 }
 
 #[test]
-fn purge_due_before_the_move_is_retried() {
+fn retention_starts_when_a_stalled_move_completes() {
     let mut world = dropped(&["quarantine/chunk-"]);
     assert!(world.has_delayed_results(0), "it is being moved");
     world.while_failing(0, "Remove", DiskError::NotFound, |world| world.pass(5_000));
     world.complete_delayed(0);
+    assert_retained_for_a_second(world);
+}
+
+#[test]
+fn retention_starts_when_a_repeated_move_succeeds() {
+    let mut world = World::with(|config| config.quarantine_ms = 1_000);
+    world.store(&[0], 5, b"bytes");
+    world.while_failing(0, "quarantine", DiskError::NotFound, |world| {
+        world.nodes[0].delayed_ops = &["DirectoryStamp(DiskPath { volume: 0, name: \"quarantine"];
+        world.drop_replica(5, V2, DropReason::Reclaimed);
+    });
+    world.nodes[0].delayed_ops = &[];
+    world.pass(5_000);
+    assert_eq!(world.nodes[0].disk.find("quarantine/"), [], "the directory is being restored");
+    world.complete_all_delayed(0);
+    assert_retained_for_a_second(world);
+}
+
+fn assert_retained_for_a_second(mut world: World) {
+    world.pass(900);
+    assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
 }
