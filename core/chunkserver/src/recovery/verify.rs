@@ -11,7 +11,8 @@ use core::ops::Bound;
 use super::scan::{ChunkFiles, Recovery};
 use super::{RecoveryContext, abandon};
 use crate::context::Context;
-use crate::journal::Replayed;
+use crate::event::Waiter;
+use crate::journal::{Record, Replayed};
 use crate::out::{Continuation, SyncMode};
 use crate::replica::blocks::first_bad_block;
 use crate::replica::records::Logged;
@@ -221,6 +222,7 @@ impl Recovery {
         }
         let mut replayed = self.replay.replicas;
         let mut forgets = Vec::new();
+        let mut new_damage = Vec::new();
         for (chunk, found) in self.files {
             let unsealed = replayed.remove(&chunk);
             let damage_record = self.replay.damaged.get(&chunk).copied();
@@ -265,6 +267,9 @@ impl Recovery {
                     let is_unverified = reason.is_some() && self.unreadable_chunks.contains(&chunk);
                     replica.damage_is_transient |= is_unverified && damage_record.is_none();
                     replica.may_be_intact |= is_unverified;
+                    if reason.is_some() && !is_unverified && damage_record.is_none() {
+                        new_damage.push(Record::Damaged { chunk, version: replica.version });
+                    }
                     if found.unreadable
                         && let Some(unsealed) = unsealed
                     {
@@ -285,6 +290,10 @@ impl Recovery {
             }) {
                 env.store.flush_later(env.cx, chunk);
             }
+        }
+        if !new_damage.is_empty() {
+            // The next startup may have no reason to verify these replicas.
+            env.store.log(env.cx, volume, new_damage, Waiter::None, SyncMode::Sync);
         }
         for chunk in forgets {
             // The journal forgets a duplicate once its files are moved.

@@ -106,6 +106,26 @@ fn sealed_replica_survives_a_damaged_journal() {
 }
 
 #[test]
+fn damage_found_beside_a_corrupt_journal_is_remembered_once_the_journal_is_idle() {
+    for steps in 0.. {
+        let mut world = sealed_world();
+        // The corruption hits the records of these chunks, so the journal keeps the data of the first.
+        (10..20).for_each(|chunk| drop(world.write(chunk, b"unsealed")));
+        world.nodes[0].disk.keep(|name| name.starts_with("chunks/"));
+        world.flip(0, "chunks/09/chunk-", 2);
+        world.flip(0, "journal-", world.contents(0, "journal-").len() / 2);
+        let is_interrupted = world.restart_by_steps(0, true, steps);
+        let is_recorded =
+            world.state(0, 9) == Some(ReplicaState::Damaged) && world.nodes[0].machine.is_journaled();
+        world.restart(0, false);
+        assert!(!is_recorded || world.state(0, 9) == Some(ReplicaState::Damaged), "after {steps} steps");
+        if !is_interrupted {
+            return assert!(is_recorded);
+        }
+    }
+}
+
+#[test]
 fn sidecar_that_was_unreadable_while_the_journal_was_corrupt_is_not_trusted_later() {
     for is_lost in [false, true] {
         let mut world = sealed_world();
