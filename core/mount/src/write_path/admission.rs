@@ -144,6 +144,7 @@ impl WritePath {
         inode.attributes.on_write();
         if inode.buffer.is_empty() {
             inode.writer = inode.identity_of(target.handle);
+            inode.base = inode.stored;
         }
         if inode.buffer.is_empty() || inode.flush_barrier == inode.accepted_bytes {
             inode.flush_at = self.now + self.settings.flush_delay;

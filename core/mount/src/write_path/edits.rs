@@ -143,6 +143,7 @@ impl WritePath {
             inode.growth_at_access = StoredGrowth(sent.stored_growth.0.wrapping_add(growth));
         }
         inode.observe_response(sent.previous_version, version);
+        inode.rebase(version);
         if outcome.refusal.is_none() {
             self.last_progress = self.now;
             if outcome.stored_bytes > 0 {

@@ -31,6 +31,8 @@ pub(super) enum InFlight {
     Batch(SentEdits),
     /// Asks, without the data, whether a refused batch would be admitted now.
     Probe,
+    /// Fetches the length that an exclusive writer has left.
+    LengthAfterExclusion,
     Attributes,
     /// Fetches the length after a rejected batch. It has the version that was known before.
     Length(ContentVersion),
@@ -75,6 +77,10 @@ impl Inode {
         self.flush_barrier = self.accepted_bytes;
         self.accepted_bytes
     }
+
+    fn needs_probe(&self) -> bool {
+        self.failure.as_ref().is_some_and(|failure| failure.needs_probe)
+    }
 }
 
 impl WritePath {
@@ -112,7 +118,12 @@ impl WritePath {
             let (creator, request) = inode.attributes.request(inode.file);
             self.send_to_master(inode, InFlight::Attributes, creator, request);
         } else if should_flush && inode.buffer.due() > 0 {
-            self.send_batch(inode);
+            if inode.exclusion.is_some() && !inode.needs_probe() {
+                let request = MasterRequest::StatFile { file: inode.file };
+                self.send_to_master(inode, InFlight::LengthAfterExclusion, inode.writer.clone(), request);
+            } else {
+                self.send_batch(inode);
+            }
         }
     }
 
@@ -136,7 +147,7 @@ impl WritePath {
         }
         let mut edits: Vec<_> = self.preamble(&data, EditData::Buffered, session);
         let writer = inode.writer.clone();
-        if inode.failure.as_ref().is_some_and(|failure| failure.needs_probe) {
+        if inode.needs_probe() {
             drop(data);
             inode.buffer.complete(0);
             self.send_edits(inode, writer, edits, inode.modified);
@@ -180,6 +191,13 @@ impl WritePath {
             {
                 reached!("mount.uncertain_append_not_repeated");
                 self.lose_changes(inode, error);
+            }
+            (InFlight::LengthAfterExclusion, Ok(ClientResponse::Master(MasterReply::Status(status)))) => {
+                self.end_exclusion(inode, &status)
+            }
+            // The response to the batch says what has become of the file.
+            (InFlight::LengthAfterExclusion, Ok(_) | Err(ClientError::Master(MasterError::NotFound(_)))) => {
+                inode.exclusion = None
             }
             (_, Err(error)) if is_permanent(&error) => self.lose_changes(inode, error),
             (_, Err(error)) => {
@@ -259,11 +277,13 @@ impl WritePath {
         }
     }
 
-    /// Keeps the data for when a quota is raised or an exclusive appender leaves. Calls need not wait for
-    /// that.
+    /// Keeps the data for when a quota is raised or an exclusive writer leaves. Calls need not wait for that.
     fn on_refusal(&mut self, inode: &mut Inode, attempt: CallId, refusal: MasterError, max_pause_ms: u64) {
         if is_permanent_refusal(&refusal) {
             return self.lose_changes(inode, refusal.into());
+        }
+        if matches!(refusal, MasterError::Taken { .. }) {
+            inode.exclusion = Some(refusal.clone());
         }
         let error = ClientError::Master(refusal);
         let needs_probe = self.level >= levels::DURABILITY;
@@ -279,11 +299,11 @@ impl WritePath {
     pub(super) fn record_failure(&mut self, inode: &mut Inode, attempt: CallId, error: ClientError) {
         // The master says at once that a log cannot be sealed, and each attempt would leave its data in a
         // pack.
-        let needs_probe = self.level >= levels::DURABILITY
-            && matches!(
-                error,
-                ClientError::Master(MasterError::QuorumLost { .. } | MasterError::NotEnoughServers { .. })
-            );
+        let is_unsealable = matches!(
+            error,
+            ClientError::Master(MasterError::QuorumLost { .. } | MasterError::NotEnoughServers { .. })
+        );
+        let needs_probe = self.level >= levels::DURABILITY && (is_unsealable || inode.exclusion.is_some());
         inode.failure =
             Some(Failure { needs_probe, ..self.next_failure(inode, attempt, error, MAX_RETRY_MS) });
     }

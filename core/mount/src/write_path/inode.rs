@@ -45,6 +45,11 @@ pub(super) struct Inode {
     /// The length with all buffered writes, and how much of it they add.
     pub(super) buffered_end: u64,
     pub(super) buffered_growth: u64,
+    /// The version that the buffer's offsets refer to. Unlike `stored`, it lacks what other clients have
+    /// added since.
+    pub(super) base: ContentVersion,
+    /// The refusal of the buffer, if an exclusive writer had the file. See [`exclusion`](super::exclusion).
+    pub(super) exclusion: Option<MasterError>,
     pub(super) attributes: DeferredAttributes,
 
     /// The number of bytes that were ever accepted. A value of this counter is a *barrier*: it is reached
@@ -212,6 +217,7 @@ impl Inode {
         if self.buffer.is_empty() {
             self.partial = None;
             self.expired_session = None;
+            self.exclusion = None;
         }
         if !self.is_dirty() {
             self.failure = None;

@@ -8,6 +8,7 @@ mod admission;
 mod attributes;
 mod calls;
 mod edits;
+mod exclusion;
 mod flush;
 mod inode;
 mod interface;

@@ -9,6 +9,7 @@ use super::*;
 use crate::{Owner, SeenAttributes};
 use cairn_core_client::{BatchOutcome, ClientResponse, FileEdit};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
+use cairn_core_types::id::ExclusiveWriter;
 use cairn_core_types::levels;
 use cairn_core_types::message::{
     Capacity, FileSystemStatus, Lock, LockKind, MasterReply, MasterRequest, Pack, WriteAccess,
@@ -475,4 +476,40 @@ fn batch_is_resent_with_the_raised_replication_of_its_file() {
     mount.refuse_flush(MasterError::InvalidArgument("too few replicas".into()));
     mount.respond_as_master(MasterReply::Status(FileStatus { replication: 5, ..status(FILE) }));
     assert!(matches!(mount.requests[0].1, ClientRequest::Edit { storage: (5, 0), .. }));
+}
+
+/// Returns a mount whose write to a file of 4 bytes was refused for a stream, which has left `length` bytes.
+fn after_stream(offset: Option<u64>, length: u64) -> Fixture {
+    let taken = || MasterError::Taken { path: "/file".into(), term: ExclusiveWriter::STREAM.0 };
+    let mut mount = Fixture::at_level(levels::LATEST);
+    let target = mount.open(&FileStatus { length: 4, ..status(FILE) });
+    assert_eq!(mount.result(target, write(offset, "data", WriteKind::Whole)), DONE);
+    let close = mount.call(target, FileCall::Close { process: 1 });
+    mount.apply(0, None, Some(taken()));
+    assert_eq!(mount.reply(close), Some(Err(taken().into())));
+    // A `stat` shows the stream's bytes.
+    mount.step(|path| path.open_file_view(FILE, (FILE, length)));
+    mount.wait(TIMEOUT_MS);
+    mount.apply(0, None, None);
+    mount.respond_as_master(MasterReply::Status(FileStatus { length, ..status(FILE) }));
+    mount
+}
+
+#[test]
+fn refused_write_is_rescued_if_it_would_replace_the_bytes_of_a_stream() {
+    for offset in [1, 4, 9] {
+        let mut mount = after_stream(Some(offset), 10);
+        assert!(mount.requests.is_empty(), "{:?}", mount.requests);
+        let lost = mount.path.take_lost();
+        assert_eq!(lost[0].unsent.files[0].writes, [(Some(offset), Bytes::from("data"))]);
+    }
+}
+
+#[test]
+fn refused_write_is_stored_after_a_stream_that_it_does_not_overlap() {
+    for (offset, length) in [(Some(0), 10), (Some(10), 10), (None, 10), (Some(2), 4)] {
+        let mut mount = after_stream(offset, length);
+        assert_eq!(mount.store(length + 4), b"data");
+        assert!(!mount.path.has_unsaved_losses());
+    }
 }

@@ -1,14 +1,21 @@
 //! Makes the mount's flushes fail: by outages of its host, and by what an operator does to its files.
 
 use cairn_core::client::{AppendMode, ClientRequest, ClientResponse};
+use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::FileId;
-use cairn_core::message::MasterRequest;
+use cairn_core::master::levels;
+use cairn_core::message::{MasterRequest, StorageOptions, StreamOpening};
+use cairn_core::mount::write_path::FileCall;
 use cairn_core::rng::Rng;
 use cairn_core::time::Span;
 
-use super::ledger::{Action, Outcome, RECORD_BYTES};
+use super::ledger::{Action, FOREIGN_RECORD, Outcome, RECORD_BYTES, record};
 use super::{Host, path_of, set_quota};
 use crate::workload::perform::master;
+
+fn take_log(index: usize) -> ClientRequest {
+    ClientRequest::OpenAppend { path: path_of(index), mode: AppendMode { create: None, exclusive: true } }
+}
 
 impl Host {
     /// Injects one fault after another. Most outlast the mount's timeout.
@@ -25,7 +32,7 @@ impl Host {
             let index = rng.below(self.files.len() as u64) as usize;
             let file = self.files[index];
             let host = [self.client.name()];
-            match rng.below(9) {
+            match rng.below(12) {
                 kind @ 0..=3 => {
                     let others = if kind < 2 { self.cluster.server_names() } else { self.cluster.masters() };
                     // In the last case the master applies what the mount sends, but its responses are lost.
@@ -38,7 +45,11 @@ impl Host {
                     others.iter().for_each(|other| world.reset_connections(other, host[0]));
                     world.heal(&host, &others);
                 }
-                4 => self.append_exclusively(index, short_duration).await,
+                // Only the mount may use up a constant quota.
+                4 if self.constant_quota.is_some() => self.append_exclusively(index, short_duration).await,
+                4 | 9..=11 if self.constant_quota.is_none() => {
+                    _ = self.extend_exclusively(index, &mut rng).await
+                }
                 5 | 6 => {
                     self.ledger(file, |ledger| ledger.was_revoked = true);
                     self.set_mode(file, 0o644).await;
@@ -59,14 +70,47 @@ impl Host {
 
     /// Excludes all other writers from a file for a while.
     pub(super) async fn append_exclusively(&self, index: usize, duration: Span) {
-        let request = ClientRequest::OpenAppend {
-            path: path_of(index),
-            mode: AppendMode { create: None, exclusive: true },
-        };
-        if let Ok(ClientResponse::Appending { handle, .. }) = self.operator.call(request).await {
+        self.ledger(self.files[index], |ledger| ledger.was_taken = true);
+        if let Ok(ClientResponse::Appending { handle, .. }) = self.operator.call(take_log(index)).await {
             self.cluster.world.sleep(duration).await;
             let _ = self.operator.call(ClientRequest::Close { handle }).await;
         }
+    }
+
+    /// Adds a record as a stream or an exclusive appender, and has the mount flush the file meanwhile.
+    async fn extend_exclusively(&self, index: usize, rng: &mut Rng) -> Option<()> {
+        let file = self.files[index];
+        let is_stream = self.level >= levels::STREAMS && rng.chance(2, 3);
+        let opening = StreamOpening::Append;
+        let options = StorageOptions::default();
+        let stream = ClientRequest::OpenStream { path: path_of(index), opening, mode: 0, options };
+        let taken = self.ledger(file, |ledger| {
+            ledger.was_taken = true;
+            ledger.now()
+        });
+        let (handle, length) =
+            match self.operator.call(if is_stream { stream } else { take_log(index) }).await {
+                Ok(ClientResponse::Streaming { handle, status }) => (handle, status.length),
+                Ok(ClientResponse::Appending { handle, length, .. }) => (handle, length),
+                _ => return None,
+            };
+        let data = record(FOREIGN_RECORD);
+        let stored = if is_stream {
+            let _ = self.operator.call(ClientRequest::Write { handle, data }).await;
+            self.operator.call(ClientRequest::Flush { handle }).await
+        } else {
+            self.operator.call(ClientRequest::Append { handle, record: data, expected: Some(length) }).await
+        };
+        // At its timeout, a flush would return the error of an earlier attempt.
+        let timeout = Span::from_ms(self.cluster.shape.client.operation_deadline_ms / 2);
+        let flushed =
+            self.cluster.world.within(timeout, self.writes.call(file.into(), FileCall::Flush)).await;
+        if stored.is_ok()
+            && matches!(flushed, Some(Err(ClientError::Master(MasterError::Taken { term: 1.., .. }))))
+        {
+            self.ledger(file, |ledger| ledger.protected.push((length / RECORD_BYTES, taken)));
+        }
+        self.operator.call(ClientRequest::Close { handle }).await.ok().map(drop)
     }
 
     async fn set_mode(&self, file: FileId, mode: u16) {

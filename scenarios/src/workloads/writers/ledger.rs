@@ -9,6 +9,9 @@ use cairn_core::mount::write_path::LostFile;
 /// Each write is one record, which holds the number of its call.
 pub(super) const RECORD_BYTES: u64 = 8;
 
+/// The record of an exclusive writer.
+pub(super) const FOREIGN_RECORD: u64 = u64::MAX;
+
 /// A position in the order of a file's events. A call has the number of its start.
 pub(super) type Moment = u64;
 
@@ -48,6 +51,10 @@ pub(super) struct Ledger {
     pub(super) was_locked: bool,
     pub(super) was_revoked: bool,
     pub(super) was_stopped: bool,
+    pub(super) was_taken: bool,
+    /// The indexes of the records of exclusive writers that have made the mount's flush fail. No write that
+    /// was accepted before the given moment may replace such a record.
+    pub(super) protected: Vec<(u64, Moment)>,
     /// Everything that was accepted before this has been confirmed as stored.
     pub(super) confirmed: Moment,
 }
@@ -109,6 +116,7 @@ impl Ledger {
             ClientError::Master(MasterError::Taken { term: 0, .. }) => {
                 self.was_locked || self.losses.len() > 1
             }
+            ClientError::Master(MasterError::Taken { .. }) => self.was_taken,
             ClientError::Master(MasterError::PermissionDenied { .. }) => self.was_revoked,
             ClientError::Closed => self.was_stopped,
             // The master has forgotten this client.
@@ -125,7 +133,22 @@ impl Ledger {
         }
         let stored: Vec<Moment> = records(stored).collect();
         let mut stored_calls = BTreeSet::new();
-        for (index, number) in stored.iter().enumerate().filter(|(_, number)| **number != 0) {
+        for &(index, taken) in &self.protected {
+            let call = stored.get(index as usize).and_then(|number| self.calls.get(number));
+            let was_refused = |call: &&Call| {
+                call.action == Action::Write(Some(index))
+                    && call.outcome == Outcome::Succeeded
+                    && call.ended < taken
+            };
+            if let Some(call) = call.filter(was_refused) {
+                return Err(format!(
+                    "{call:?} was refused for an exclusive writer, but has replaced its record"
+                ));
+            }
+        }
+        for (index, number) in
+            stored.iter().enumerate().filter(|(_, number)| ![0, FOREIGN_RECORD].contains(number))
+        {
             let call = self.calls.get(number).ok_or_else(|| format!("record {index} was never written"))?;
             let is_in_place = match call.action {
                 Action::Write(None) => stored_calls.last().is_none_or(|latest| *latest < call.ended),
