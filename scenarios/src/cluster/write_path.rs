@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use cairn_core::client::{ClientResponse, ClientResult};
+use cairn_core::client::{ClientRequest, ClientResponse, ClientResult, FileEdit};
 use cairn_core::error::ClientError;
 use cairn_core::id::{CallId, FileId};
 use cairn_core::mount::write_path::{FileCall, Output, Reply, Settings, TICK_INTERVAL, Target, WritePath};
@@ -27,9 +27,34 @@ struct State {
     path: WritePath,
     replies: BTreeMap<CallId, RequestResult<Reply>>,
     callers: BTreeMap<CallId, Waker>,
-    partial_batches: u64,
+    progress: BTreeMap<FileId, FlushProgress>,
     is_ticking: bool,
     has_crashed: bool,
+}
+
+/// How far the batches of a file have come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FlushProgress {
+    pub(crate) stored_bytes: usize,
+    /// The request and the size of the next batch, if it may have been applied.
+    pub(crate) unanswered: Option<(CallId, usize)>,
+    /// Whether the master has applied a batch only in part.
+    pub(crate) is_torn: bool,
+}
+
+/// Returns the file and the size of a request that writes data.
+fn batch_of(request: &ClientRequest) -> Option<(FileId, usize)> {
+    let size = |edit: &FileEdit| match edit {
+        FileEdit::Write { data, .. } | FileEdit::Append { data } => data.len(),
+        _ => 0,
+    };
+    match request {
+        ClientRequest::As { request, .. } => batch_of(request),
+        ClientRequest::Edit { file, edits, .. } => {
+            Some((*file, edits.iter().map(size).sum())).filter(|(_, size)| *size > 0)
+        }
+        _ => None,
+    }
 }
 
 /// Cancels a call whose future is dropped.
@@ -53,7 +78,7 @@ impl SimWrites {
             path,
             replies,
             callers,
-            partial_batches: 0,
+            progress: BTreeMap::new(),
             is_ticking: false,
             has_crashed: false,
         });
@@ -65,9 +90,9 @@ impl SimWrites {
         lock(&self.state).has_crashed
     }
 
-    /// Returns how many batches the master has applied only in part.
-    pub(crate) fn partial_batches(&self) -> u64 {
-        lock(&self.state).partial_batches
+    /// Returns what has become of a file's batches since the last call of this method.
+    pub(crate) fn take_progress(&self, file: FileId) -> FlushProgress {
+        lock(&self.state).progress.remove(&file).unwrap_or_default()
     }
 
     /// Passes an input to the state machine, and carries out what it asks for.
@@ -81,6 +106,9 @@ impl SimWrites {
         for output in outputs {
             match output {
                 Output::Request(id, request) => {
+                    if let Some((file, size)) = batch_of(&request) {
+                        state.progress.entry(file).or_default().unanswered = Some((id, size));
+                    }
                     let writes = Arc::downgrade(self);
                     let client = self.client.clone();
                     self.world.spawn(async move {
@@ -117,10 +145,18 @@ impl SimWrites {
     fn on_response(self: &Arc<Self>, id: CallId, result: ClientResult) {
         match &result {
             Err(ClientError::Closed) => return self.crash(),
-            Ok(ClientResponse::Batch(batch)) if batch.refusal.is_some() && batch.stored_bytes > 0 => {
-                lock(&self.state).partial_batches += 1;
+            Err(_) => {}
+            Ok(response) => {
+                for progress in lock(&self.state).progress.values_mut() {
+                    let Some((_, size)) = progress.unanswered.take_if(|(sent, _)| *sent == id) else {
+                        continue;
+                    };
+                    let stored =
+                        if let ClientResponse::Batch(batch) = response { batch.stored_bytes } else { size };
+                    progress.stored_bytes += stored;
+                    progress.is_torn |= matches!(response, ClientResponse::Batch(batch) if batch.refusal.is_some() && stored > 0);
+                }
             }
-            _ => {}
         }
         self.step(|path| path.on_response(id, result));
     }

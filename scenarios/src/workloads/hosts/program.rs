@@ -123,6 +123,17 @@ fn is_log(tag: Tag) -> bool {
     matches!(tag, Tag::File(number) if number % 3 == 0)
 }
 
+/// Removes and returns the first writes, which have `size` bytes together.
+fn take_batch(writes: &mut Vec<Write>, mut size: usize) -> Vec<Write> {
+    let is_in_batch = |(_, bytes, _): &&Write| {
+        let is_in_batch = size > 0;
+        size = size.saturating_sub(bytes.len());
+        is_in_batch
+    };
+    let count = writes.iter().take_while(is_in_batch).count();
+    writes.drain(..count).collect()
+}
+
 impl Hosts {
     /// Makes one call, including the calls that the kernel makes for it.
     pub(super) async fn take_turn(&mut self, host: usize) -> Result<(), String> {
@@ -303,23 +314,33 @@ impl Hosts {
             return Ok(true);
         }
         let mount = &self.hosts[host].mount;
-        let partial_batches = mount.partial_batches();
         let sent = mount.flush(node.number).await;
-        self.record_flush(host, node, partial_batches, sent).await
+        self.record_flush(host, node, sent).await
     }
 
-    /// Records the outcome of a flush, before which the mount had counted `partial_batches`.
+    /// Records the outcome of a flush. One that fails may have stored its first batches.
     async fn record_flush(
         &mut self,
         host: usize,
         node: Node,
-        partial_batches: u64,
         sent: RequestResult<()>,
     ) -> Result<bool, String> {
-        let Some(writes) = self.hosts[host].unsent_writes.remove(&node.tag) else { return Ok(true) };
-        // After another host's truncation, the first attempt may have stored some of the writes.
-        if sent.is_err() && self.hosts[host].mount.partial_batches() > partial_batches {
+        let Some(mut writes) = self.hosts[host].unsent_writes.remove(&node.tag) else { return Ok(true) };
+        let progress = self.hosts[host].mount.take_progress(node.number);
+        if sent.is_err() && progress.is_torn {
+            // After another host's truncation, the first attempt has ended within a batch.
             self.torn.insert(node.tag);
+        } else if sent.is_err() {
+            // Every batch has the time of the last write.
+            let modified = writes.last().map(|(.., modified)| *modified);
+            writes.iter_mut().for_each(|write| write.2 = modified.unwrap_or(write.2));
+            let stored = take_batch(&mut writes, progress.stored_bytes);
+            if !stored.is_empty() {
+                self.record_change(host, node, Call::Store(node.tag, stored), Ok(())).await?;
+            }
+            if let Some((_, size)) = progress.unanswered {
+                writes = take_batch(&mut writes, size);
+            }
         }
         self.record_change(host, node, Call::Store(node.tag, writes), sent).await
     }
@@ -333,6 +354,8 @@ impl Hosts {
         outcome: RequestResult<()>,
     ) -> Result<bool, String> {
         let tag = node.tag;
+        // The next flush counts from here.
+        self.hosts[host].mount.take_progress(node.number);
         let is_on_host =
             |claim: &&Claim| self.hosts[host].handles.iter().any(|handle| handle.id == claim.handle);
         if outcome.is_ok()

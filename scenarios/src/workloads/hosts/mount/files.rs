@@ -15,6 +15,7 @@ use cairn_core::time::UnixNs;
 use super::runtime::{Process, SimHandle};
 use super::{Mount, error_of, with_retry};
 use crate::cluster::lock;
+use crate::cluster::write_path::FlushProgress;
 use crate::workload::perform::RequestResult;
 use crate::workloads::hosts::model;
 
@@ -74,8 +75,8 @@ impl Mount {
         self.call(FileId(number).into(), FileCall::Flush).await.map(drop)
     }
 
-    pub(in crate::workloads::hosts) fn partial_batches(&self) -> u64 {
-        self.runtime.writes.partial_batches()
+    pub(in crate::workloads::hosts) fn take_progress(&self, number: u64) -> FlushProgress {
+        self.runtime.writes.take_progress(FileId(number))
     }
 
     pub(in crate::workloads::hosts) fn is_stale(&self, target: Target) -> bool {

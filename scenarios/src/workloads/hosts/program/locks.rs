@@ -80,11 +80,10 @@ impl Hosts {
             return Ok(false);
         }
         let mount = &self.hosts[host].mount;
-        let partial_batches = mount.partial_batches();
         let freed = mount.flock(handle.target(), LockKind::Free, None).await.map(drop);
         let is_freed = freed.is_ok();
         // The claim must still tell whether another host had acquired the lock before the data was stored.
-        let is_stored = self.record_flush(host, handle.node(), partial_batches, freed).await?;
+        let is_stored = self.record_flush(host, handle.node(), freed).await?;
         self.release_claim(handle, is_freed);
         Ok(is_freed && is_stored)
     }

@@ -28,7 +28,6 @@ impl Hosts {
         let new_entry = (new.0.tag, new.1);
         let retains_open_files = self.retains(host, to);
         let mount = &self.hosts[host].mount;
-        let partial_batches = mount.partial_batches();
         let mut published = vec![moved];
         let (call, outcome) =
             if mount.is_upgraded() && self.rng.chance(if lookup.is_ok() { 4 } else { 1 }, 10) {
@@ -41,7 +40,7 @@ impl Hosts {
             };
         for node in published {
             if let Some(sent) = self.flush_before(host, node, &outcome) {
-                self.record_flush(host, node, partial_batches, sent).await?;
+                self.record_flush(host, node, sent).await?;
             }
         }
         self.record_call(host, call, to_call_result(&outcome, |()| CallResult::Done))
