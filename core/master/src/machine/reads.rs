@@ -175,6 +175,10 @@ impl Master {
             }
             ReadRequest::ListStandbys => {
                 self.cx.catalog.require_root(identity)?;
+                if !self.cx.wall.is_settled() {
+                    // The lags would include the step.
+                    return Err(MasterError::Busy("the master is logging a step of its clock".into()));
+                }
                 let standbys = self.cx.catalog.list_standbys(self.cx.wall.at(now));
                 Ok(MasterReply::Standbys { cluster: self.cx.catalog.cluster(), standbys })
             }
