@@ -68,7 +68,7 @@ exemptions! {
     RolledBackDisks, "rolled-back disks", "disks do not lose data after acknowledging a sync";
     SecondFault, "second fault", "corruption changes the CRC32 of the data";
     StalledDisk, "stalled disk", "servers may crash, stall or lose disks";
-    StandbyRollback, "standby rollback", "A quota never rejects acknowledged data";
+    StandbyRollback, "standby rollback", "No quota prevents a standby's return to one of its snapshots.";
     StuckLog, "stuck log", "If too many replicas are permanently lost, an operator can";
     TooFewServers, "too few servers",
         "With fewer than W usable chunkservers, writes fail with an error and stored data stays readable.";

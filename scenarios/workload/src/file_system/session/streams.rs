@@ -11,10 +11,11 @@ use cairn_core::time::Span;
 use super::library::creation_mode;
 use super::{Checked, Library, Workspace, violation};
 use crate::appending::join_all;
+use crate::content::Content;
 use crate::file_system::environment::{Failure, Pending};
 use crate::file_system::model::NodeId;
 use crate::file_system::model::rights::SET_ID;
-use crate::file_system::{Attempt, Call, Interface};
+use crate::file_system::{Attempt, Call, EditStep, Interface};
 use crate::operation::Outcome;
 use crate::perform::{RequestResult, master, status, unexpected};
 
@@ -179,9 +180,19 @@ impl Workspace {
                 self.environment.sleep(IDLE_TIME).await;
             }
             self.check_exclusion(&writer).await?;
+            self.check_mount_is_excluded(&writer).await?;
             self.run_meanwhile_to_known_state(&others).await?;
         }
         if self.state.names_of(writer.node).next().is_none() {
+            // A flush may still succeed, and the trash must then have its bytes.
+            let is_flushed = writer.write(second.all()).await.is_ok() && writer.flush().await.is_ok();
+            if is_flushed {
+                self.record_pending(&mut writer);
+            } else {
+                self.state.trash.forget();
+                writer.pending.clear();
+                self.end_all_leases().await?;
+            }
             return match writer.close().await {
                 Ok(()) => violation(writer.path, "its stream was closed without an error after its deletion"),
                 Err(error) => self.settle_stream(writer, error).await,
@@ -229,6 +240,31 @@ impl Workspace {
                 Err(error) => self.discard(&error),
             },
             _ => Ok(()),
+        }
+    }
+
+    /// A mount learns from `write` or `close` that it cannot write to the file, unless the lease has expired.
+    async fn check_mount_is_excluded(&self, writer: &Writer<'_>) -> Checked {
+        let Some(other) = writer.attempt.meanwhile.iter().find(|other| other.is_native()) else {
+            return Ok(());
+        };
+        let steps =
+            vec![EditStep::Write { at: other.variant.into(), content: Content { number: 1, length: 9 } }];
+        let edit = Attempt::by("root", Call::Edit { file: writer.path.into(), steps });
+        let edit = Attempt { host: other.host, interface: other.interface, ..edit };
+        // Linux removes a capability before it tries the write.
+        let is_plain = self.state.node(writer.path).is_some_and(|node| node.xattrs.is_empty());
+        let Some(call) = self.native_call(&edit).filter(|_| is_plain) else { return Ok(()) };
+        match self.send_native(&edit, &call).await? {
+            Err(Failure::Refused(_) | Failure::NoEffect(_)) => Ok(()),
+            Err(Failure::Interrupted(error) | Failure::Unknown(error)) => self.discard(&error),
+            Err(Failure::Violation(text)) => violation(writer.path, text),
+            Ok(_) | Err(Failure::OverQuota(_)) => match writer.close().await {
+                Ok(()) => {
+                    violation(writer.path, "a mount's write was admitted in spite of the stream's lease")
+                }
+                Err(error) => self.discard(&error),
+            },
         }
     }
 
