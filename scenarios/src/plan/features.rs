@@ -95,6 +95,8 @@ pub enum Phase {
     SplitBrain,
     Survivors,
     ExcessDamage,
+    /// A standby loses all replicas of a chunk.
+    LostStandby,
     Forbidden,
     Compaction,
     EndMarker,

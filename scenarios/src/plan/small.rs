@@ -77,6 +77,9 @@ const PHASES: [(Option<Phase>, u64); 16] = [
 
 /// A mirror is drawn in addition to the other features, so that it meets each pair of them.
 const MIRROR_PERCENT: u64 = 8;
+/// Full targets and wrong wall clocks would otherwise be too rare beside it.
+const MIRROR_MEETS: [(Option<Feature>, u64); 3] =
+    [(None, 4), (Some(Feature::NearlyFullDisks), 1), (Some(Feature::SnapshotSchedules), 1)];
 const MAX_FILE_BYTES: u32 = 32 << 10;
 /// The faults begin within this time.
 const WINDOW_MS: u64 = 1_500;
@@ -278,10 +281,15 @@ pub(super) fn draw(seed: u64) -> Plan {
     let mut choices = draw_choices(&mut stream("choices"));
     if stream("has mirror").chance(MIRROR_PERCENT, 100) {
         choices.features.insert(Feature::Mirror);
+        choices.features.extend(weighted(&mut stream("mirror meets"), &MIRROR_MEETS));
     }
-    if file_system::is_wanted(&choices) {
-        // The simulated operator deletes only files and trash.
-        choices.phases.remove(&Phase::ExcessDamage);
+    // The operator of that phase deletes only files and trash, and a stripe would rebuild the standby's chunk.
+    if file_system::is_wanted(&choices)
+        && choices.phases.remove(&Phase::ExcessDamage)
+        && !choices.has(Feature::ErasureCoding)
+        && !choices.has(Feature::StorageClasses)
+    {
+        choices.phases.insert(Phase::LostStandby);
     }
     let has_mounts = has_hosts(&choices) || interfaces(seed, &choices).len() > 1;
     let mut shape = draw_shape(&mut stream("shape"), &choices, has_mounts);

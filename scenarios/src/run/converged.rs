@@ -4,7 +4,7 @@ use super::Execution;
 use crate::checker::snapshots::{self, Snapshots};
 use crate::checker::{
     classes, compaction, convergence, end_marker, excess_damage, forbidden, halts, held, identical,
-    linearizability, log_agreement, logs, once, one_log, quotas, stripes, usage,
+    linearizability, log_agreement, logs, lost_standby, once, one_log, quotas, stripes, usage,
 };
 use crate::nemesis;
 use crate::plan::{Feature, Phase};
@@ -108,6 +108,13 @@ impl Execution {
             // reported.
             stop_operator();
             excess_damage::check(&self.cluster, &self.violations).await;
+        }
+        if self.begin_phase(Phase::LostStandby) && !self.violations.any() {
+            let steps = self.plan.users.last().into_iter().flatten();
+            let attempts = steps.filter_map(|step| Some(step.operation.attempt()?.into_owned())).collect();
+            if let Some(models) = self.models.last_mut() {
+                lost_standby::check(&self.cluster, &mut models.session, attempts, &self.violations).await;
+            }
         }
     }
 }

@@ -14,10 +14,11 @@ use cairn_core::time::{Span, Time};
 use runtime_sim::ClientHandle;
 
 use crate::checker::early_deletion::PurgedPaths;
+use crate::cluster::masters::term_of;
 use crate::cluster::{Cluster, Exemption, lock, root};
 use crate::plan::{Fault, Feature, Plan};
 use crate::workload::file_system::environment::{
-    Environment, Failure, NativeCall, NativeReply, Pending, Skip,
+    Environment, Failure, LagClock, NativeCall, NativeReply, Pending, Skip,
 };
 use crate::workload::file_system::{Attempt, Interface};
 use crate::workload::operation::Storage;
@@ -35,6 +36,8 @@ pub(crate) struct SimEnvironment {
     keeps_trash: bool,
     purged: PurgedPaths,
     has_steady_clocks: bool,
+    /// Whether monotonic clocks jump too, and not only wall clocks.
+    has_jumps: bool,
     /// The libraries stamp their requests with nanoseconds, as a mount does.
     has_precise_clocks: bool,
     allows_write_back: bool,
@@ -75,6 +78,7 @@ impl SimEnvironment {
             keeps_trash: plan.keeps_trash() && !plan.features().contains(&Feature::NearlyFullDisks),
             purged: purged.clone(),
             has_steady_clocks,
+            has_jumps: faults().any(|fault| matches!(fault, Fault::Jump { .. })),
             has_precise_clocks: plan.seed.is_multiple_of(2),
             allows_write_back: plan.allows_write_back() && has_steady_clocks,
             classes: faults().filter_map(class_of).collect(),
@@ -216,6 +220,24 @@ impl Environment for SimEnvironment {
 
     fn now(&self) -> Option<Time> {
         self.has_steady_clocks.then(|| self.cluster.world.now())
+    }
+
+    fn lag_clock(&self) -> Option<LagClock> {
+        let cluster = &self.cluster;
+        // A new leader cannot tell a step of the wall clock from the time since the last record.
+        let epoch_of = |name: &String| {
+            cluster
+                .world
+                .process(name)
+                .0
+                .wrapping_add(cluster.inspect_master(name, |master| term_of(master).1).unwrap_or(0))
+        };
+        let epoch = if self.has_steady_clocks {
+            0
+        } else {
+            cluster.masters().iter().map(epoch_of).fold(0, u64::wrapping_add)
+        };
+        (!self.has_jumps).then(|| LagClock { epoch, now: cluster.world.now() })
     }
 
     fn sleep(&self, span: Span) -> Pending<'_, ()> {

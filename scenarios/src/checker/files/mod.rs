@@ -8,6 +8,7 @@ pub mod held;
 pub mod linearizability;
 pub mod locks;
 pub mod logs;
+pub mod lost_standby;
 pub mod open_files;
 pub mod quotas;
 pub mod references;

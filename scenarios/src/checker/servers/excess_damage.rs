@@ -20,9 +20,9 @@ use crate::workload::content::Content;
 use crate::workload::operation::{Operation, Outcome};
 use crate::workload::perform::{master, perform};
 
-const NAME: &str = "excess-damage";
+pub(crate) const NAME: &str = "excess-damage";
 /// The other checkers assume that redundancy covers every fault.
-const CHECKERS: &[&str] = &[
+pub(crate) const CHECKERS: &[&str] = &[
     NAME,
     committed::NAME,
     log_agreement::NAME,

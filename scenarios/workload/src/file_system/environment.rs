@@ -38,6 +38,11 @@ pub trait Environment: Send + Sync {
     /// Returns the time, if the masters' clocks have kept pace with it.
     fn now(&self) -> Option<Time>;
 
+    /// Returns the time, unless the masters cannot measure the lag of a standby.
+    fn lag_clock(&self) -> Option<LagClock> {
+        self.now().map(|now| LagClock { epoch: 0, now })
+    }
+
     fn sleep(&self, span: Span) -> Pending<'_, ()>;
 
     /// Returns a storage class that the cluster can satisfy, and that the workload is about to request.
@@ -47,6 +52,14 @@ pub trait Environment: Send + Sync {
 
     /// Adds a line to the trace or the log of the run.
     fn note(&self, line: &dyn std::fmt::Display);
+}
+
+/// The true time. Masters must measure the span between two readings of one epoch correctly, whatever their
+/// wall clocks do.
+#[derive(Clone, Copy, Debug)]
+pub struct LagClock {
+    pub epoch: u64,
+    pub now: Time,
 }
 
 /// Something that a session has left unchecked.

@@ -15,6 +15,13 @@ use super::{Attempt, Call, Interface, MirrorSettings, Precondition, Query};
 use crate::generate::Step;
 use crate::operation::Operation;
 
+/// A switchover, and a failover with its failback. Independent calls would rarely complete either. Each ends
+/// with a cycle, which may start the next.
+const PROCEDURES: [&[Kind]; 2] = [
+    &[Kind::Demote, Kind::Mirror, Kind::Promote, Kind::Mirror],
+    &[Kind::Promote, Kind::Demote, Kind::Mirror],
+];
+
 /// What a run wants of the workload.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -43,6 +50,7 @@ pub fn steps(rng: &mut Rng, settings: &Settings, user: usize) -> Vec<Step> {
         interfaces: &settings.interfaces,
         actor: Attempt::by("root", Call::Look),
         burst: 0,
+        procedure: &[],
         last_content_number: (user as u32 + 1) << 20,
         rng,
     };
@@ -74,6 +82,8 @@ struct Generator<'a> {
     /// The user, host and interface of the current actor, and the number of its remaining calls.
     actor: Attempt,
     burst: u64,
+    /// The remaining steps of an operator's procedure.
+    procedure: &'static [Kind],
     last_content_number: u32,
 }
 
@@ -99,7 +109,16 @@ impl Generator<'_> {
     /// `depth` counts the unfinished calls that this one overlaps with.
     fn attempt(&mut self, depth: u8) -> Attempt {
         self.next_actor();
-        let kind = self.weights.pick(self.rng, self.actor.interface);
+        let kind = match self.procedure.split_first() {
+            Some((next, rest)) if self.chance(2, 3) => {
+                self.procedure = rest;
+                *next
+            }
+            _ => self.weights.pick(self.rng, self.actor.interface),
+        };
+        if self.procedure.is_empty() && kind == Kind::Mirror && self.chance(1, 6) {
+            self.procedure = one_of(self.rng, &PROCEDURES);
+        }
         self.attempt_of(kind, depth)
     }
 

@@ -92,7 +92,7 @@ const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
         (Topic::Quotas, &[(Quota, 4), (Usage, 2)]),
         (Topic::Classes, &[(Class, 3), (Query(Q::Class), 2)]),
         (Topic::Feeds, &[(Feed, 2), (Query(Q::Feed), 1)]),
-        (Topic::Mirrors, &[(Mirror, 7), (Promote, 3), (Demote, 3), (Query(Q::Verify), 1)]),
+        (Topic::Mirrors, &[(Mirror, 6), (Promote, 2), (Demote, 2), (Query(Q::Verify), 1)]),
         (Topic::Holds, &[(Hold, 3), (MakeUnnamed, 2), (UseHeld, 6), (ReadHeld, 3), (EndLease, 1), (Purge, 2)]),
         (Topic::Locks, &[(Lock, 6)]),
         (Topic::Queries, &[(Query(Q::Stat), 5), (Query(Q::List), 4), (Query(Q::Read), 7), (Query(Q::SmallFiles), 1),

@@ -14,7 +14,7 @@ pub(in crate::file_system) struct Standby {
     pub(in crate::file_system) published: String,
     /// The base of the open cycle, or `Some(None)` for a first copy. Its working tree is unknown.
     pub(in crate::file_system) cycle: Option<Option<String>>,
-    /// A mirror has created it, and no cycle has been published.
+    /// It is empty, and a mirror has created or claimed it, but has published nothing.
     pub(in crate::file_system) is_unfilled: bool,
     /// A source or another snapshot has the published data too, so a cycle may replace it.
     pub(in crate::file_system) is_replaceable: bool,
@@ -80,6 +80,14 @@ impl State {
         self.demote(root, path)?;
         self.standbys.entry(id).and_modify(|standby| standby.is_unfilled = true);
         Ok(id)
+    }
+
+    /// Records that a mirror has begun to work on a standby. An empty one now waits for its first copy.
+    pub(in crate::file_system) fn claim_standby(&mut self, path: &str) {
+        let is_empty = self.tree(path).len() == 1;
+        if let Some(standby) = self.id(path).and_then(|id| self.standbys.get_mut(&id)) {
+            standby.is_unfilled |= is_empty && standby.published == INITIAL_SNAPSHOT;
+        }
     }
 
     /// Makes a standby show the snapshot of a cycle.

@@ -179,6 +179,11 @@ impl Session {
         workspace.attempt(attempt).await
     }
 
+    /// Returns the directory to which the paths of the last attempt were relative, if it is still in use.
+    pub fn directory(&self) -> Option<&str> {
+        self.current.as_ref().map(|workspace| workspace.top.as_str())
+    }
+
     /// Ends the workload, and lets the leases expire. The write-back mounts must have sent or lost their
     /// queues.
     pub fn finish(&mut self) {

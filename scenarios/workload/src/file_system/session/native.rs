@@ -5,7 +5,7 @@ use cairn_core::time::UnixNs;
 
 use super::changes::Sent;
 use super::{Checked, Workspace};
-use crate::file_system::environment::{Failure, NativeCall};
+use crate::file_system::environment::{DataChange, Failure, NativeCall};
 use crate::file_system::model::rights::SET_ID;
 use crate::file_system::model::{Entry, data_changes, is_handle, is_in_snapshot, parent};
 use crate::file_system::{Attempt, Call, EmptyNode, Interface, Query, identity};
@@ -55,13 +55,15 @@ impl Workspace {
             Call::Edit { file, steps } if can_open(&file) => {
                 let changes =
                     data_changes(attempt, &steps, entry(&file).map_or(0, |entry| entry.node.length()));
-                // A mount sends nothing for a write that is cut off again. Linux removes a file's privileges
-                // before the write, which the simulated kernel leaves to the master.
-                let has_privileges = entry(&file).is_some_and(|Entry { node, .. }| {
-                    node.rights.special & SET_ID != 0 || node.xattrs.contains_key(Xattr::CAPABILITY)
+                // A mount sends nothing if it empties a file that has only buffered data. Linux removes a
+                // file's privileges before the write, which the simulated kernel leaves to the master.
+                let may_keep_privileges = entry(&file).is_some_and(|Entry { node, .. }| {
+                    let has_privileges =
+                        node.rights.special & SET_ID != 0 || node.xattrs.contains_key(Xattr::CAPABILITY);
+                    has_privileges && node.length() == 0 && changes.contains(&DataChange::Resize(0))
                 });
                 // A buffer merges its changes, so that a quota could reject any part of them.
-                let flushes_each = state.has_quotas() || has_privileges;
+                let flushes_each = state.has_quotas() || may_keep_privileges;
                 NativeCall::Modify { path: absolute(&file), changes, flushes_each }
             }
             Call::Query { path, what: Query::Stat } => NativeCall::Stat { path: absolute(&path) },

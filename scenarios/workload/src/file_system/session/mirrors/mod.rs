@@ -5,6 +5,7 @@
 //! snapshots exist and which are published. Each must have the contents that the source had when the mirror
 //! took it.
 
+mod lag;
 mod process;
 
 use std::collections::BTreeMap;
@@ -15,18 +16,15 @@ use cairn_core::message::{
     DIVERGED_SNAPSHOT_PREFIX, INITIAL_SNAPSHOT, MIRROR_SNAPSHOT_PREFIX, MasterReply, MasterRequest,
     StandbyStatus,
 };
-use cairn_core::time::Time;
 
+use self::lag::Origin;
 use self::process::{CycleResult, Exclusion, Process};
 use super::{Checked, Library, Stop, Workspace, expect, violation};
-use crate::file_system::environment::Pending;
+use crate::file_system::environment::{LagClock, Pending};
 use crate::file_system::model::{NodeId, Totals, Tree, Trees, is_within, parent};
 use crate::file_system::{Attempt, Call, MirrorSettings};
 use crate::operation::Outcome;
 use crate::perform::master;
-
-/// The clocks of two masters may differ by this much.
-const CLOCK_TOLERANCE_MS: u64 = 100;
 
 /// A snapshot that a mirror has taken.
 #[derive(Clone, Debug)]
@@ -37,8 +35,9 @@ pub(super) struct Cycle {
     original: Arc<Tree>,
     copy: Arc<Tree>,
     exclude: Option<String>,
-    /// A time at which its data was no longer newer, also through a chain of standbys.
-    origin: Option<Time>,
+    /// What its source published, if that was demoted.
+    demoted_state: Option<Arc<Tree>>,
+    origin: Option<Origin>,
 }
 
 /// The cycles by the name of their snapshot.
@@ -65,7 +64,11 @@ impl Workspace {
         (source, target): (&str, &str),
         settings: &MirrorSettings,
     ) -> Checked<Outcome> {
-        let process = Process::new(Library { host: attempt.host, ..self.root() });
+        let start = self
+            .environment
+            .lag_clock()
+            .map(|clock| Origin::begin(clock, self.state.standby(source).is_some()));
+        let process = Process::new(Library { host: attempt.host, ..self.root() }, start);
         let outcome = self.run_cycle(&process, attempt, (source, target), settings).await;
         process.kill().await;
         outcome
@@ -120,14 +123,12 @@ impl Workspace {
         self.expect_cycle(source, target, settings).obstacle.is_some()
     }
 
-    fn common_snapshots(&self, source: &str, target: &str) -> Vec<&Arc<Tree>> {
+    fn common_snapshots(&self, source: &str, target: &str) -> impl Iterator<Item = (&String, &Arc<Tree>)> {
         let snapshots_of = |path| self.state.snapshots.get(&self.state.id(path)?);
-        let Some((of_source, of_target)) = snapshots_of(source).zip(snapshots_of(target)) else {
-            return Vec::new();
-        };
-        let common =
-            of_target.iter().filter(|(name, _)| is_mirror_snapshot(name) && of_source.contains_key(*name));
-        common.map(|(_, tree)| tree).collect()
+        let of_source = snapshots_of(source);
+        let is_at_source = move |name: &str| of_source.is_some_and(|all| all.contains_key(name));
+        let of_target = snapshots_of(target).into_iter().flatten();
+        of_target.filter(move |(name, _)| is_mirror_snapshot(name) && is_at_source(name))
     }
 
     /// A cycle may replace a standby's data without the operator's consent if both sides have a snapshot of
@@ -136,11 +137,26 @@ impl Workspace {
         let published = self.state.tree(target);
         let is_common = self
             .common_snapshots(source, target)
-            .iter()
-            .any(|tree| tree.differences(&published).next().is_none());
+            .any(|(_, tree)| tree.differences(&published).next().is_none());
         if let Some(standby) = self.state.id(target).and_then(|id| self.state.standbys.get_mut(&id)) {
             standby.is_replaceable |= is_common;
         }
+    }
+
+    /// Returns the snapshot that a demoted directory publishes.
+    fn demoted_state(&self, path: &str) -> Option<&Arc<Tree>> {
+        self.state.standby(path).filter(|standby| standby.published == INITIAL_SNAPSHOT)?;
+        self.state.snapshots.get(&self.state.id(path)?)?.get(INITIAL_SNAPSHOT)
+    }
+
+    /// Returns whether the last cycle between two directories has copied all of `target` since its demotion.
+    /// The opposite mirror then needs no rewind.
+    fn is_switched_over(&self, source: &str, target: &str) -> bool {
+        let common = self.common_snapshots(source, target).filter_map(|(name, _)| self.cycles.get(name));
+        common.max_by_key(|cycle| cycle.number).is_some_and(|cycle| {
+            let states = cycle.demoted_state.as_ref().zip(self.demoted_state(target));
+            cycle.exclude.is_none() && states.is_some_and(|(copied, current)| Arc::ptr_eq(copied, current))
+        })
     }
 
     fn expect_cycle(&self, source: &str, target: &str, settings: &MirrorSettings) -> Expectation {
@@ -172,10 +188,6 @@ impl Workspace {
             is_mirror_snapshot(&standby.published) && is_at_source(&standby.published)
         }) && published.is_some_and(|cycle| Some(cycle.source) == state.id(source));
         let is_new = standby.is_none_or(|standby| standby.is_unfilled);
-        // Once a mirror has claimed an empty standby, the master cannot tell that a demotion has made it.
-        let may_look_unfilled =
-            state.standby(source).is_some_and(|source| source.published == INITIAL_SNAPSHOT)
-                && state.tree(source).len() == 1;
         let is_idle = standby.is_none_or(|standby| standby.cycle.is_none());
         let has_data = |cycle: &Cycle| {
             let is_copied = |entry: &crate::file_system::model::Entry| {
@@ -191,8 +203,7 @@ impl Workspace {
         Expectation {
             obstacle,
             must_succeed: obstacle.is_none()
-                && !may_look_unfilled
-                && (is_new || is_incremental || settings.rewind)
+                && (is_new || is_incremental || settings.rewind || self.is_switched_over(source, target))
                 && state.has_room_for_copy(target, &copy),
             has_all_data: is_incremental && is_idle && !settings.resync && published.is_some_and(has_data),
         }
@@ -210,7 +221,10 @@ impl Workspace {
         }
         let taken = std::mem::take(&mut process.log().snapshots);
         for (_, name) in taken {
-            self.record_cycle(source, name, settings);
+            self.record_cycle(source, name, settings, process.start);
+        }
+        if std::mem::take(&mut process.log().has_claimed) {
+            self.state.claim_standby(target);
         }
         self.state.trash.forget();
         self.state.new_names.clear();
@@ -226,11 +240,16 @@ impl Workspace {
         Ok(())
     }
 
-    fn record_cycle(&mut self, source: &str, name: String, settings: &MirrorSettings) {
+    fn record_cycle(&mut self, source: &str, name: String, settings: &MirrorSettings, start: Option<Origin>) {
         let Some(id) = self.state.id(source) else { return };
         let original = Arc::new(self.state.freeze(source));
-        let upstream = self.state.standby(source).and_then(|standby| self.cycles.get(&standby.published));
-        let origin = upstream.map_or(self.environment.now(), |upstream| upstream.origin);
+        let standby = self.state.standby(source);
+        let origin = start.zip(self.environment.lag_clock()).and_then(|(start, now)| {
+            match standby.and_then(|standby| self.cycles.get(&standby.published)) {
+                Some(upstream) => start.inherit(upstream.origin?),
+                None => Some(start.end(now, standby.is_some())),
+            }
+        });
         let copy = original.mirrored(settings.exclude.as_deref()).into();
         let cycle = Cycle {
             number: self.cycles.len(),
@@ -238,13 +257,14 @@ impl Workspace {
             original,
             copy,
             exclude: settings.exclude.clone(),
+            demoted_state: self.demoted_state(source).cloned(),
             origin,
         };
         self.cycles.insert(name, cycle);
     }
 
     async fn follow_standby(&mut self, target: &str, settings: &MirrorSettings) -> Checked {
-        let asked_at = self.environment.now();
+        let asked_at = self.environment.lag_clock();
         let reply = expect(target, master(&self.root(), MasterRequest::ListStandbys).await)?;
         let MasterReply::Standbys { standbys, .. } = reply else { return violation(target, reply) };
         let status = standbys.iter().find(|standby| self.relative(&standby.path) == Some(target));
@@ -281,6 +301,7 @@ impl Workspace {
                     if name.starts_with(DIVERGED_SNAPSHOT_PREFIX) && (settings.rewind || settings.resync) =>
                 {
                     standby.is_replaceable = true;
+                    standby.is_unfilled = false;
                     standby.published.clone_from(name);
                     published.clone()
                 }
@@ -324,8 +345,8 @@ impl Workspace {
         Ok(())
     }
 
-    /// The status must not claim that a standby is more current than it is.
-    fn check_standby_status(&self, status: &StandbyStatus, asked_at: Option<Time>) -> Checked {
+    /// The status must say what a standby publishes, and how old that is.
+    fn check_standby_status(&self, status: &StandbyStatus, asked_at: Option<LagClock>) -> Checked {
         let Some(path) = self.relative(&status.path) else { return Ok(()) };
         let Some(standby) = self.state.standby(path).filter(|standby| standby.published == status.published)
         else {
@@ -335,14 +356,14 @@ impl Workspace {
             );
         };
         let origin = self.cycles.get(&standby.published).and_then(|cycle| cycle.origin);
-        let age_ms = asked_at
-            .zip(origin)
-            .filter(|_| self.environment.now().is_some())
-            .map_or(0, |(now, origin)| if now > origin { now.since(origin).as_ms() } else { 0 });
-        if status.lag_ms + CLOCK_TOLERANCE_MS < age_ms || standby.is_unfilled && !status.is_unfilled {
+        let lags = origin.zip(asked_at).zip(self.environment.lag_clock());
+        let lags_ms = lags.and_then(|((origin, asked_at), now)| origin.lags_ms(asked_at, now));
+        if lags_ms.as_ref().is_some_and(|lags_ms| !lags_ms.contains(&status.lag_ms))
+            || standby.is_unfilled != status.is_unfilled
+        {
             return violation(
                 path,
-                format!("it is listed as {status:?}, but is {standby:?} and {age_ms} ms old"),
+                format!("it is listed as {status:?}, but is {standby:?} and {lags_ms:?} ms old"),
             );
         }
         Ok(())

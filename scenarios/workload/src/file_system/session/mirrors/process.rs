@@ -11,8 +11,9 @@ use cairn_core::client::mirror::{
 use cairn_core::client::{Caller, ClientRequest, ClientResponse, ClientResult};
 use cairn_core::error::ClientError;
 use cairn_core::id::HandleId;
-use cairn_core::message::MasterRequest;
+use cairn_core::message::{MasterRequest, StandbyAction};
 
+use super::lag::Origin;
 use crate::file_system::MirrorSettings;
 use crate::file_system::environment::{Failure, Pending};
 use crate::file_system::session::Library;
@@ -21,6 +22,8 @@ pub(super) type CycleResult = Result<CycleReport, MirrorError>;
 
 pub(super) struct Process {
     client: Library,
+    /// What is known about the age of its snapshots before it takes one.
+    pub(super) start: Option<Origin>,
     log: Mutex<Log>,
 }
 
@@ -33,6 +36,8 @@ pub(super) struct Log {
     paused: Vec<Waker>,
     /// The path and name of each snapshot that it has asked for.
     pub(super) snapshots: Vec<(String, String)>,
+    /// Whether it has claimed its standby.
+    pub(super) has_claimed: bool,
     /// A change that may still take effect.
     pub(super) unknown: Option<ClientError>,
     handles: BTreeSet<HandleId>,
@@ -65,8 +70,8 @@ impl Exclusion {
 }
 
 impl Process {
-    pub(super) fn new(client: Library) -> Process {
-        Process { client, log: Mutex::default() }
+    pub(super) fn new(client: Library, start: Option<Origin>) -> Process {
+        Process { client, start, log: Mutex::default() }
     }
 
     pub(super) fn log(&self) -> MutexGuard<'_, Log> {
@@ -171,8 +176,13 @@ impl Caller for Process {
         } else {
             None
         };
+        let is_claim = matches!(
+            request,
+            ClientRequest::Master(MasterRequest::Standby { action: StandbyAction::Claim, .. })
+        );
         let result = self.client.call(request).await;
         let mut log = self.log();
+        log.has_claimed |= is_claim && result.is_ok();
         log.calls_in_flight -= 1;
         log.handles.retain(|handle| Some(*handle) != closed);
         if let Ok(ClientResponse::Opened { handle, .. } | ClientResponse::Created { handle, .. }) = &result {
