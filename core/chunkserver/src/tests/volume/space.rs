@@ -173,6 +173,8 @@ fn files_of_a_duplicate_are_not_purged_while_they_are_being_moved() {
     s.run_until(1_500);
     s.release();
     s.run_until(3_000);
-    let expected = "2000 remove 1:quarantine/meta5.1; 2000 remove 1:quarantine/data5.1";
+    // The first order came before the data file was in the quarantine.
+    s.order(ToServer::EmptyQuarantine);
+    let expected = "2000 remove 1:quarantine/meta5.1; 3000 remove 1:quarantine/data5.1";
     s.expect_timed(&["remove 1:quarantine"], &[expected]);
 }
