@@ -154,7 +154,8 @@ impl SimWrites {
                     let stored =
                         if let ClientResponse::Batch(batch) = response { batch.stored_bytes } else { size };
                     progress.stored_bytes += stored;
-                    progress.is_torn |= matches!(response, ClientResponse::Batch(batch) if batch.refusal.is_some() && stored > 0);
+                    progress.is_torn |= stored > 0
+                        && matches!(response, ClientResponse::Batch(batch) if batch.refusal.is_some());
                 }
             }
         }

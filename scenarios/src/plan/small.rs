@@ -283,7 +283,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         choices.features.insert(Feature::Mirror);
         choices.features.extend(weighted(&mut stream("mirror meets"), &MIRROR_MEETS));
     }
-    // The operator of that phase deletes only files and trash, and a stripe would rebuild the standby's chunk.
+    // The operator of that phase deletes only files and trash, and a stripe would rebuild a lost chunk.
     if file_system::is_wanted(&choices)
         && choices.phases.remove(&Phase::ExcessDamage)
         && !choices.has(Feature::ErasureCoding)

@@ -1,15 +1,14 @@
 //! Protects the bytes of a stream or an exclusive appender from a buffer that the master has refused in its
 //! favor.
 //!
-//! Both only extend a file, so a write at the old end of the file would replace their acknowledged bytes. Once
-//! the writer has left, the mount therefore fetches the file's length. It resends the buffer unless the two
-//! overlap, and otherwise gives it up for rescue.
+//! Both only extend a file, so a write at the old end of the file would replace their acknowledged bytes.
+//! Once the writer has left, the mount therefore fetches the file's length. It resends the buffer unless the
+//! two overlap, and otherwise gives it up for rescue.
 
 use super::WritePath;
 use super::inode::Inode;
 use crate::ContentVersion;
 use cairn_core_types::message::FileStatus;
-use cairn_core_types::reached;
 
 impl Inode {
     /// Records the version after an edit of this mount. It may include the bytes of an exclusive writer.
@@ -33,7 +32,6 @@ impl WritePath {
             .iter()
             .any(|(offset, data)| offset.is_some_and(|at| overlaps(at, data.len())))
         {
-            reached!("mount.exclusive_writer_not_overwritten");
             self.lose_changes(inode, refusal.into());
         }
     }

@@ -8,7 +8,7 @@ use crate::file_system::environment::LagClock;
 
 /// The clocks of two masters may differ by this much.
 const CLOCK_TOLERANCE_MS: u64 = 100;
-/// A lag may be too high by this much, and by a tenth: a master does not correct a small step or a fast clock.
+/// A lag may be too high by this much, and by a tenth: a master corrects no small step or fast clock.
 const MAX_EXCESS_MS: u64 = 2_000;
 
 /// The period in which the data of a cycle was last current, also through a chain of standbys.
