@@ -55,16 +55,20 @@ fn failed_purge_is_retried() {
 
 #[test]
 fn retention_starts_when_a_stalled_move_completes() {
-    let mut world = dropped(&["quarantine/chunk-"]);
+    let mut world = World::with(|config| config.quarantine_ms = 4_000);
+    world.store(&[0], 5, b"bytes");
+    world.nodes[0].delayed_ops = &["quarantine/chunk-"];
+    world.drop_replica(5, V2, DropReason::Reclaimed);
+    world.nodes[0].delayed_ops = &[];
     assert!(world.has_delayed_results(0), "it is being moved");
-    world.while_failing(0, "Remove", DiskError::NotFound, |world| world.pass(5_000));
+    world.pass(5_000);
     world.complete_delayed(0);
-    assert_retained_for_a_second(world);
+    assert_retained_for_four_seconds(world);
 }
 
 #[test]
 fn retention_starts_when_a_repeated_move_succeeds() {
-    let mut world = World::with(|config| config.quarantine_ms = 1_000);
+    let mut world = World::with(|config| config.quarantine_ms = 4_000);
     world.store(&[0], 5, b"bytes");
     world.while_failing(0, "quarantine", DiskError::NotFound, |world| {
         world.nodes[0].delayed_ops = &["DirectoryStamp(DiskPath { volume: 0, name: \"quarantine"];
@@ -74,11 +78,11 @@ fn retention_starts_when_a_repeated_move_succeeds() {
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), [], "the directory is being restored");
     world.complete_all_delayed(0);
-    assert_retained_for_a_second(world);
+    assert_retained_for_four_seconds(world);
 }
 
-fn assert_retained_for_a_second(mut world: World) {
-    world.pass(900);
+fn assert_retained_for_four_seconds(mut world: World) {
+    world.pass(3_500);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 2);
     world.pass(5_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/"), []);
