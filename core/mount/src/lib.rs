@@ -12,6 +12,7 @@ mod cached;
 pub mod calls;
 mod handover;
 mod holds;
+pub mod immutable;
 mod listing;
 mod locks;
 mod nodes;

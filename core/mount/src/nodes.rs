@@ -168,6 +168,8 @@ struct Node {
     last_invalidation: u64,
     /// When the kernel last ignored a reply with its attributes.
     ignored_at: Option<Time>,
+    /// When a lookup or a current listing last returned it.
+    found_at: Option<Time>,
     /// The `open` that has created it is about to fetch its attributes.
     is_being_created: bool,
     /// An overlay holds it by the entry from `O_TMPFILE`, which the kernel cannot look up again.
@@ -190,14 +192,18 @@ impl Node {
             acls: None,
             last_invalidation: 0,
             ignored_at: None,
+            found_at: None,
             is_being_created: false,
             is_unnamed_in_overlay: false,
         }
     }
 }
 
+/// The snapshot number in the id of a `.snapshot` directory.
+pub(crate) const SNAPSHOT_LIST: u64 = u64::MAX >> FileId::SNAPSHOT_BIT;
+
 /// Returns the snapshot, or snapshot list, that an inode number belongs to; 0 for the live tree.
-fn snapshot_of(number: u64) -> u64 {
+pub(crate) fn snapshot_of(number: u64) -> u64 {
     number >> FileId::SNAPSHOT_BIT
 }
 
@@ -333,6 +339,7 @@ impl Nodes {
         node.permission_change.observe(&node.known, &seen);
         node.known = seen.newest(node.known);
         node.lookups += 1;
+        node.found_at = Some(self.now);
         let known = node.known;
         self.insert_dentry(number, (directory, name.into()));
         known
@@ -342,6 +349,7 @@ impl Nodes {
     pub fn found_in_listing(&mut self, number: u64, directory: u64, name: &str, seen: SeenAttributes) {
         if !self.nodes.contains_key(&number) && self.at(directory, name).is_none() {
             self.found(number, directory, name, seen);
+            self.nodes.entry(number).and_modify(|node| node.found_at = None);
             return;
         }
         self.found_without_name(number, seen);

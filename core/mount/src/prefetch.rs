@@ -260,7 +260,7 @@ impl Batch {
 }
 
 /// Locates the small files of the directory at `path` that follow the name `after`.
-async fn locate_batch(
+pub(crate) async fn locate_batch(
     client: &impl Caller,
     path: String,
     after: Option<String>,
@@ -272,7 +272,10 @@ async fn locate_batch(
 }
 
 /// Reads the files that [`Prefetcher::select`] returned.
-async fn read_batch(client: &impl Caller, selected: SmallFiles) -> Result<Vec<(FileId, Bytes)>, ClientError> {
+pub(crate) async fn read_batch(
+    client: &impl Caller,
+    selected: SmallFiles,
+) -> Result<Vec<(FileId, Bytes)>, ClientError> {
     let SmallFiles { files, plan } = selected;
     let ClientResponse::Data(parts) = client.call(ClientRequest::Fetch(plan)).await? else {
         return Err(unexpected());

@@ -51,6 +51,10 @@ pub async fn take_over(
     options: MountOptions,
     takeover: Takeover,
 ) -> Result<(Mounted, Negotiated), MountError> {
+    if options.is_immutable {
+        let error = io::Error::new(io::ErrorKind::Unsupported, "an immutable mount cannot be handed over");
+        return Err(MountError::Kernel { at: at.to_owned(), error, hint: "" });
+    }
     let Takeover { connection, predecessor, extra_groups, before_serving } = takeover;
     let (negotiated, saved) = match predecessor {
         Predecessor::None => (None, None),
@@ -69,8 +73,9 @@ pub async fn take_over(
         let inherited = crate::fuse::InheritedConnection { connection, earlier: negotiated, lock_waits };
         file_system.serve_connection(&mount_point, &options, inherited, runtime, on_exit)
     };
+    let file_system = starting.file_system.clone();
     let (mounted, negotiated) = starting.serve(at, attach).await?;
-    mounted.file_system.resume_page_copies();
+    file_system.resume_page_copies();
     Ok((mounted, negotiated))
 }
 
@@ -81,23 +86,24 @@ impl Mounted {
     ///
     /// This waits for the cluster, so the caller needs a timeout. Giving up amounts to a crash.
     pub async fn hand_over(self) -> Result<SavedMount, String> {
+        let changes = self.changes.as_ref().ok_or("an immutable mount cannot be handed over")?;
         let mut lock_waits = Vec::new();
         // Every step can wait for the cluster, so all of them run under `stop`, which saves a rescue copy of
         // the unstored changes if they take long.
         let stopping = async {
-            self.file_system.write_back_shared_pages(SHARED_PAGES_TIMEOUT).await;
+            changes.file_system.write_back_shared_pages(SHARED_PAGES_TIMEOUT).await;
             lock_waits = tokio::select! {
-                stopped = self.file_system.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
-                _ = self.unmounted() => return self.flush().await.and(Err("the mount has ended".to_owned())),
+                stopped = changes.file_system.stop_reading(&self.at) => stopped.map_err(|error| error.to_string())?,
+                _ = self.unmounted() => return changes.flush().await.and(Err("the mount has ended".to_owned())),
             };
             // A failure concerns only single files. Their data is rescued, and the state marks them as lost.
-            let _ = self.writes.flush_all().await;
-            delegations::end(&self.cluster)
+            let _ = changes.writes.flush_all().await;
+            delegations::end(&changes.cluster)
                 .await
                 .map_err(|error| format!("not all changes are stored: {error}"))
         };
-        self.rescuer.stop(stopping).await?;
-        Ok(self.file_system.save(lock_waits).await)
+        changes.rescuer.stop(stopping).await?;
+        Ok(changes.file_system.save(lock_waits).await)
     }
 }
 

@@ -39,7 +39,7 @@ use cairn_core_types::path::numbered;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use fuse::{FileSystem, Unmounter};
+use fuse::{FileSystem, Immutable, Unmounter};
 use rescuer::Rescuer;
 use write_path::Writes;
 
@@ -111,6 +111,8 @@ pub struct MountOptions {
     pub allows_id_mapping: Option<bool>,
     /// Mount read-only.
     pub read_only: bool,
+    /// The path is in a snapshot, so the kernel caches everything without a timeout. Implies `read_only`.
+    pub is_immutable: bool,
     /// Move deleted and replaced files to the trash, as the other interfaces do, instead of deleting them
     /// permanently.
     pub uses_trash: bool,
@@ -138,6 +140,32 @@ pub enum MountError {
     /// The path to mount is not a directory.
     #[error("{0} is not a directory in the cluster")]
     NotADirectory(String),
+    /// An immutable mount was requested of a directory in the live tree.
+    #[error(
+        "-o immutable needs a directory in a snapshot, and {0} is not in one. Create a snapshot and mount that:\n  \
+        cairn snapshot create {quoted} NAME\n  \
+        cairn mount --path {snapshots}/NAME -o immutable DIR",
+        quoted = shell_word(.0),
+        snapshots = shell_word(&format!("{}/.snapshot", .0.trim_end_matches('/')))
+    )]
+    NotInSnapshot(String),
+    /// An immutable mount was requested of a `.snapshot` directory.
+    #[error(
+        "-o immutable needs a directory in a snapshot, and {0} is the list of snapshots, which can change. Mount one of them:\n  \
+        cairn ls {quoted}\n  \
+        cairn mount --path {quoted}/NAME -o immutable DIR",
+        quoted = shell_word(.0.trim_end_matches('/'))
+    )]
+    SnapshotList(String),
+    /// An immutable mount for all users was requested with the identity of this user.
+    #[error(
+        "-o immutable with allow_other reads on behalf of all users, so it needs root's identity and not that of {0}; \
+        use root's identity, or leave out allow_other"
+    )]
+    SharedWithoutRoot(String),
+    /// The masters do not support immutable mounts.
+    #[error("the masters run an earlier release that does not support -o immutable; upgrade them first")]
+    ImmutableUnsupported,
     /// The kernel rejected the mount.
     #[error("{}: {error}{hint}", .at.display())]
     Kernel {
@@ -146,6 +174,12 @@ pub enum MountError {
         /// A suggested remedy, or an empty string.
         hint: &'static str,
     },
+}
+
+/// Quotes a path for a command that the user may paste into a shell.
+fn shell_word(path: &str) -> String {
+    let is_plain = path.chars().all(|c| c.is_alphanumeric() || "/.,:-_+=@".contains(c));
+    if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
 /// Receives the mount's final result once it has ended.
@@ -158,12 +192,19 @@ type OnExit = Box<dyn FnOnce(Result<(), String>) + Send>;
 #[derive(Debug)]
 pub struct Mounted {
     unmounter: Unmounter,
-    file_system: Arc<FileSystem>,
     at: PathBuf,
+    ended: Ended,
+    /// An immutable mount has none.
+    changes: Option<Changes>,
+}
+
+/// The parts of a mount that hold changes which are not stored yet.
+#[derive(Debug)]
+struct Changes {
+    file_system: Arc<FileSystem>,
     writes: Arc<Writes>,
     rescuer: Arc<Rescuer>,
     cluster: Cluster,
-    ended: Ended,
 }
 
 /// How long to keep serving a mount that is still in use after it was unmounted.
@@ -174,12 +215,34 @@ const MAPPINGS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Mounts a directory of the cluster at `at`, a directory that exists.
 pub async fn mount(cluster: Cluster, at: &Path, options: MountOptions) -> Result<Mounted, MountError> {
     let root = mounted_directory(&cluster, &options.path).await?;
-    let starting = Starting::new(cluster, &root, at, &options, Vec::new()).await?;
     let mount_point = at.to_owned();
+    if options.is_immutable {
+        let file_system = Immutable::new(cluster, &root, &options).await?;
+        let attach = move |runtime, on_exit| file_system.mount(&mount_point, &options, runtime, on_exit);
+        let (unmounter, ended) = connect_to_kernel(at, attach).await?;
+        return Ok(Mounted { unmounter, at: at.to_owned(), ended, changes: None });
+    }
+    let starting = Starting::new(cluster, &root, at, &options, Vec::new()).await?;
     let attach = move |file_system: Arc<FileSystem>, runtime, on_exit| {
         Ok((file_system.mount(&mount_point, &options, runtime, on_exit)?, ()))
     };
     Ok(starting.serve(at, attach).await?.0)
+}
+
+/// Runs `attach`, which mounts a file system and starts serving it.
+async fn connect_to_kernel<T: Send + 'static>(
+    at: &Path,
+    attach: impl FnOnce(Handle, OnExit) -> std::io::Result<T> + Send + 'static,
+) -> Result<(T, Ended), MountError> {
+    let (exit_tx, ended) = watch::channel(None);
+    let runtime = Handle::current();
+    // Mounting waits for the runtime, so it must not block one of its worker threads.
+    let mounting = move || attach(runtime, Box::new(move |outcome| drop(exit_tx.send(Some(outcome)))));
+    let mounted =
+        tokio::task::spawn_blocking(mounting).await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+    let result =
+        mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
+    Ok((result, ended))
 }
 
 async fn mounted_directory(cluster: &Cluster, path: &str) -> Result<FileStatus, MountError> {
@@ -234,24 +297,17 @@ impl Starting {
     ) -> Result<(Mounted, T), MountError> {
         let Starting { file_system, masters } = self;
         let rescuer = file_system.rescuer();
-        let (exit_tx, ended) = watch::channel(None);
         let served = file_system.clone();
-        let runtime = Handle::current();
-        // Mounting waits for the runtime, so it must not block one of its worker threads.
-        let mounting =
-            move || attach(served, runtime, Box::new(move |outcome| drop(exit_tx.send(Some(outcome)))));
-        let mounted = tokio::task::spawn_blocking(mounting)
-            .await
-            .unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        let (unmounter, result) =
-            mounted.map_err(|error| MountError::Kernel { at: at.to_owned(), hint: hint(&error), error })?;
+        let ((unmounter, result), ended) =
+            connect_to_kernel(at, move |runtime, on_exit| attach(served, runtime, on_exit)).await?;
         tokio::spawn(file_system.clone().watch_losses(ended.clone()));
         let cluster = masters.cluster.clone();
         let writes = masters.writes.clone();
         let at = at.to_owned();
         tokio::spawn(file_system.holds().maintain(masters.clone(), ended.clone()));
         tokio::spawn(masters.await_upgrade(ended.clone()));
-        Ok((Mounted { unmounter, file_system, at, writes, rescuer, cluster, ended }, result))
+        let changes = Some(Changes { file_system, writes, rescuer, cluster });
+        Ok((Mounted { unmounter, at, ended, changes }, result))
     }
 }
 
@@ -342,10 +398,10 @@ impl Mounted {
     /// Returns a function for a process that must exit at once. It saves the unstored changes in a rescue
     /// directory, and blocks until then, so it must not run on the runtime.
     pub fn emergency_save(&self) -> impl FnOnce() + Send + use<> {
-        let rescuer = Arc::downgrade(&self.rescuer);
+        let rescuer = self.changes.as_ref().map(|changes| Arc::downgrade(&changes.rescuer));
         let runtime = Handle::current();
         move || {
-            if let Some(rescuer) = rescuer.upgrade() {
+            if let Some(rescuer) = rescuer.and_then(|rescuer| rescuer.upgrade()) {
                 runtime.block_on(rescuer.save_all());
             }
         }
@@ -353,7 +409,8 @@ impl Mounted {
 
     /// Stores all remaining changes of a mount that is no longer in the mount table.
     pub async fn finish(self) -> Result<(), String> {
-        self.stop(self.flush()).await
+        let Some(changes) = &self.changes else { return Ok(()) };
+        changes.stop(changes.flush()).await
     }
 
     /// Unmounts it and stores all remaining changes. Programs that still have files open can use them for a
@@ -371,15 +428,22 @@ impl Mounted {
                 ended =
                     tokio::time::timeout(UNMOUNT_GRACE, self.unmounted()).await.unwrap_or_else(|_| in_use());
             }
-            if ended.is_err() && !self.file_system.write_back_mappings(MAPPINGS_TIMEOUT).await {
+            ended
+        };
+        let Some(changes) = &self.changes else { return unmounting.await };
+        let storing = async {
+            let mut ended = unmounting.await;
+            if ended.is_err() && !changes.file_system.write_back_mappings(MAPPINGS_TIMEOUT).await {
                 ended =
                     ended.map_err(|reason| format!("{reason}; unsynced changes to mapped files may be lost"));
             }
-            self.flush().await.and(ended)
+            changes.flush().await.and(ended)
         };
-        self.stop(unmounting).await
+        changes.stop(storing).await
     }
+}
 
+impl Changes {
     async fn stop(&self, flush: impl Future<Output = Result<(), String>>) -> Result<(), String> {
         let stopped = self.rescuer.stop(flush).await;
         self.rescuer.describe_losses().await.map_or(stopped, Err)

@@ -40,8 +40,13 @@ pub async fn mount_cluster_at(
 fn mount_error(error: MountError) -> anyhow::Error {
     match error {
         MountError::Cluster(error) => error.into(),
-        MountError::NotADirectory(_) => usage(error),
-        MountError::Outdated | MountError::Kernel { .. } => Exit::Refused.because(error),
+        MountError::NotADirectory(_)
+        | MountError::NotInSnapshot(_)
+        | MountError::SnapshotList(_)
+        | MountError::SharedWithoutRoot(_) => usage(error),
+        MountError::Outdated | MountError::ImmutableUnsupported | MountError::Kernel { .. } => {
+            Exit::Refused.because(error)
+        }
     }
 }
 

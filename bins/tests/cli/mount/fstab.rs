@@ -5,11 +5,15 @@ use super::*;
 /// Runs a script in a mount namespace that has the helper, with `$at` in the fstab `$fstab`. `show` prints
 /// the mount's type and flags.
 fn with_fstab_line(dev: &Dev, options: &str, script: &str) -> String {
+    with_fstab_line_for(dev, "/", options, script)
+}
+
+pub(super) fn with_fstab_line_for(dev: &Dev, path: &str, options: &str, script: &str) -> String {
     let mount_point = dev.create_local_dir(&format!("at-{options}"));
     let helpers = dev.create_local_dir(&format!("sbin-{options}"));
     symlink(CAIRN, helpers.join("mount.cairn")).unwrap();
     symlink(CAIRN, helpers.join("mount.fuse.cairn")).unwrap();
-    let line = format!("{}:/ {} cairn {options} 0 0\n", dev.master(), mount_point.display());
+    let line = format!("{}:{path} {} cairn {options} 0 0\n", dev.master(), mount_point.display());
     let fstab = dev.write_local(&format!("fstab-{options}"), line.as_bytes());
     let prelude = r#"at=$1 fstab=$2 cairn=$4
         mount --bind "$3" /sbin

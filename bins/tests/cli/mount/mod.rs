@@ -13,6 +13,7 @@ mod directories;
 mod durability;
 mod exports;
 mod fstab;
+mod immutable;
 mod locks;
 mod log;
 mod open_files;

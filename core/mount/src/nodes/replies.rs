@@ -3,7 +3,7 @@
 
 use cairn_core_types::time::Span;
 
-use super::{Nodes, SeenAttributes};
+use super::{Nodes, SNAPSHOT_LIST, SeenAttributes, snapshot_of};
 
 /// How long attributes that the kernel ignored can be reused for its next request.
 const IGNORED_REPLY_TTL: Span = Span::from_ms(100);
@@ -53,6 +53,14 @@ impl Nodes {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.ignored_at = Some(self.now);
         }
+    }
+
+    /// Returns the attributes of a file in a snapshot, and how much of `timeout` is left since it was found.
+    /// The reply to that lookup could not carry the file's `st_ino`, so the kernel asks again.
+    pub fn just_found_in_snapshot(&self, number: u64, timeout: Span) -> Option<(SeenAttributes, Span)> {
+        let node = self.nodes.get(&number).filter(|_| ![0, SNAPSHOT_LIST].contains(&snapshot_of(number)))?;
+        let age = self.now.since(node.found_at?);
+        (age < timeout).then(|| (node.known, Span(timeout.0 - age.0)))
     }
 
     /// Returns a file's attributes, once, if the kernel has just ignored them.

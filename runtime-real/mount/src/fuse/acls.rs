@@ -17,6 +17,7 @@ use super::FileSystem;
 use super::errno::is_in_snapshot;
 use super::requests::acting_as;
 use crate::locked;
+use crate::owners::Owners;
 
 /// How many times to try an ACL that other clients keep changing.
 const MAX_ATTEMPTS: u32 = 10;
@@ -39,7 +40,7 @@ impl AclKind {
         [AclKind::Access, AclKind::Default].into_iter().find(|kind| name == kind.name())
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         if self == AclKind::Access { ACCESS_NAME } else { DEFAULT_NAME }
     }
 
@@ -48,7 +49,7 @@ impl AclKind {
     }
 
     /// An access ACL that says no more than the mode counts as absent.
-    fn pick(self, acls: NodeAcls) -> Option<Acl> {
+    pub(super) fn pick(self, acls: NodeAcls) -> Option<Acl> {
         match self {
             AclKind::Access => Some(acls.access).filter(|acl| acl.extended.is_some()),
             AclKind::Default => acls.default,
@@ -83,22 +84,7 @@ impl FileSystem {
             }
         };
         let acl = kind.pick(acls).ok_or(Errno::ENODATA)?;
-        Ok(xattr::encode(&acl, self.local_ids(&acl).await))
-    }
-
-    /// Returns a function that gives the local ids of an ACL's users and groups.
-    async fn local_ids(&self, acl: &Acl) -> impl Fn(Qualifier, &str) -> Option<u32> + use<> {
-        let mut users = HashMap::new();
-        let mut groups = HashMap::new();
-        if let Some(extended) = &acl.extended {
-            for name in extended.users.keys() {
-                users.insert(name.clone(), self.owners.user_id(name).await);
-            }
-            for name in extended.groups.keys() {
-                groups.insert(name.clone(), self.owners.group_id(name).await);
-            }
-        }
-        move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
+        Ok(xattr::encode(&acl, local_ids(&self.owners, &acl).await))
     }
 
     /// Sets an ACL, or removes it if the value is empty.
@@ -216,7 +202,7 @@ impl FileSystem {
             let before = status.acls();
             let mut acl = acl.clone();
             if let Some((acl, old)) = acl.as_mut().zip(kind.pick(before.clone())) {
-                xattr::keep_unmapped(acl, &old, self.local_ids(&old).await);
+                xattr::keep_unmapped(acl, &old, local_ids(&self.owners, &old).await);
                 acl.validate().or(Err(Errno::EINVAL))?;
             }
             let remove_default = kind == AclKind::Default && acl.is_none();
@@ -237,6 +223,21 @@ impl FileSystem {
         }
         Err(Errno::EBUSY)
     }
+}
+
+/// Returns a function that gives the local ids of an ACL's users and groups.
+pub(super) async fn local_ids(owners: &Owners, acl: &Acl) -> impl Fn(Qualifier, &str) -> Option<u32> + use<> {
+    let mut users = HashMap::new();
+    let mut groups = HashMap::new();
+    if let Some(extended) = &acl.extended {
+        for name in extended.users.keys() {
+            users.insert(name.clone(), owners.user_id(name).await);
+        }
+        for name in extended.groups.keys() {
+            groups.insert(name.clone(), owners.group_id(name).await);
+        }
+    }
+    move |qualifier, name| *if qualifier == Qualifier::User { &users } else { &groups }.get(name)?
 }
 
 /// Decodes an attribute. As for owners, an id without a local account is stored as a number.

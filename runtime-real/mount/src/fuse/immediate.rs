@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core_mount::write_path::Write;
+use cairn_core_types::time::Span;
 use fuser::asynchronous::SetAttr;
 use fuser::{FileAttr, FileHandle, INodeNo, OpenFlags, Request, WriteFlags};
 
@@ -52,6 +53,13 @@ impl FileSystem {
     }
 
     pub(super) fn getattr_now(&self, request: &Request, number: INodeNo) -> Option<(Duration, FileAttr)> {
+        let timeout = Span(self.timeouts.attributes.as_nanos() as u64);
+        let in_snapshot = self.caches().names().just_found_in_snapshot(number.0, timeout);
+        if let Some((known, remaining)) = in_snapshot {
+            let mut attributes = self.file_attr(number.0, &known);
+            attributes.ino = INodeNo(locked(&self.nodes).visible_inode_number(number.0, &known));
+            return Some((Duration::from_nanos(remaining.0), attributes));
+        }
         // In a shared mount, the kernel also asks before it denies an access, and needs the current
         // permissions then.
         let is_exempt = || {

@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use fuser::{Config, MountOption, Session, SessionACL, SessionUnmounter};
+use fuser::{Config, Filesystem, MountOption, Session, SessionACL, SessionUnmounter};
 use rustix::mount::{MountFlags, UnmountFlags};
 use tokio::runtime::Handle;
 
@@ -102,6 +102,49 @@ pub(crate) fn mount_in_namespace(at: &Path, options: &MountOptions) -> io::Resul
     Ok(device.into())
 }
 
+/// Mounts a file system, which is not served yet. Also returns the resolved mount point.
+pub(super) fn attach<F: Filesystem>(
+    served: F,
+    at: &Path,
+    options: &MountOptions,
+) -> io::Result<(Session<F>, Unmounter, PathBuf)> {
+    let config = config(options);
+    let namespace = &options.namespace;
+    // Resolve the path first: between mounting and serving, any access to it blocks.
+    let mount_point = namespace.enter(|| at.canonicalize())??;
+    let (session, unmounter) = if namespace.is_own() {
+        let mut session = Session::new(served, at, &config)?;
+        let unmounter = Unmounter::Session(Arc::new(Mutex::new(session.unmount_callable())));
+        (session, unmounter)
+    } else {
+        let device = mount_in_namespace(&mount_point, options)?;
+        let unmounter = Unmounter::Namespace(namespace.clone(), mount_point.clone());
+        let session = Session::from_fd(served, device, config.acl, config);
+        (session.inspect_err(|_| drop(unmounter.unmount()))?, unmounter)
+    };
+    Ok((session, unmounter, mount_point))
+}
+
+/// Serves a session on its own thread, which passes the final result to `on_exit`.
+pub(super) fn run(session: Session<impl Filesystem>, on_exit: OnExit) -> io::Result<()> {
+    std::thread::Builder::new()
+        .name("mount".to_owned())
+        .spawn(move || on_exit(session.run().map_err(|error| error.to_string())))?;
+    Ok(())
+}
+
+/// Raises the read-ahead of a new mount above the default of 128 KiB, if this process is permitted to. Returns
+/// the mount's device number.
+pub(super) fn raise_read_ahead(table: &[u8], mount_point: &Path) -> Option<String> {
+    let escaped = |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
+    let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
+    let is_this_mount = |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
+    let mounts = String::from_utf8_lossy(table);
+    let device = mounts.lines().rev().find(is_this_mount)?.split(' ').nth(2)?;
+    let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
+    Some(device.to_owned())
+}
+
 impl FileSystem {
     /// Mounts the file system and serves it on its own thread, which passes the final result to `on_exit`.
     pub(crate) fn mount(
@@ -111,23 +154,10 @@ impl FileSystem {
         runtime: Handle,
         on_exit: OnExit,
     ) -> io::Result<Unmounter> {
-        let config = config(options);
-        let namespace = &options.namespace;
         let dispatcher = Dispatcher::new(self.clone(), runtime);
         let served = WithFlushInterrupts { dispatcher, flushes: self.flushes.clone() };
-        // Resolve the path first: between mounting and serving, any access to it blocks.
-        let mount_point = namespace.enter(|| at.canonicalize())??;
-        let (session, unmounter) = if namespace.is_own() {
-            let mut session = Session::new(served, at, &config)?;
-            let unmounter = Unmounter::Session(Arc::new(Mutex::new(session.unmount_callable())));
-            (session, unmounter)
-        } else {
-            let device = mount_in_namespace(&mount_point, options)?;
-            let unmounter = Unmounter::Namespace(namespace.clone(), mount_point.clone());
-            let session = Session::from_fd(served, device, config.acl, config);
-            (session.inspect_err(|_| drop(unmounter.unmount()))?, unmounter)
-        };
-        if let Ok(Ok(table)) = namespace.enter(mount_table) {
+        let (session, unmounter, mount_point) = attach(served, at, options)?;
+        if let Ok(Ok(table)) = options.namespace.enter(mount_table) {
             self.on_mounted(&table, &mount_point);
         }
         self.run_session(session, on_exit)?;
@@ -140,25 +170,13 @@ impl FileSystem {
         on_exit: OnExit,
     ) -> io::Result<()> {
         let _ = self.notifier.set(session.notifier());
-        std::thread::Builder::new()
-            .name("mount".to_owned())
-            .spawn(move || on_exit(session.run().map_err(|error| error.to_string())))?;
-        Ok(())
+        run(session, on_exit)
     }
 
-    /// Records the device number of a new mount, and raises its read-ahead above the default of 128 KiB if
-    /// this process is permitted to.
+    /// Records the device number of a new mount, and raises its read-ahead.
     pub(super) fn on_mounted(&self, table: &[u8], mount_point: &Path) {
-        let escaped =
-            |c: char| if " \t\n\\".contains(c) { format!("\\{:03o}", c as u8) } else { c.to_string() };
-        let mount_point: String = mount_point.to_string_lossy().chars().map(escaped).collect();
-        let is_this_mount =
-            |line: &&str| line.split(' ').nth(4) == Some(&mount_point) && line.contains(SCHEME);
-        let mounts = String::from_utf8_lossy(table);
-        if let Some(device) = mounts.lines().rev().find(is_this_mount).and_then(|line| line.split(' ').nth(2))
-        {
-            let _ = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB);
-            let _ = self.device.set(device.to_owned());
+        if let Some(device) = raise_read_ahead(table, mount_point) {
+            let _ = self.device.set(device);
         }
     }
 }

@@ -10,7 +10,7 @@ use fuser::{Errno, FallocateFlags, FileHandle, INodeNo};
 use super::FileSystem;
 use super::errno::{errno, io_errno};
 
-const CLUSTER_BLOCK: u32 = 64 * 1024;
+pub(super) const CLUSTER_BLOCK: u32 = 64 * 1024;
 /// Quotas can be small.
 const QUOTA_BLOCK: u32 = 1024;
 

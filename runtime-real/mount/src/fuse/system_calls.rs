@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use cairn_core_mount::calls::SystemCallKind;
+use cairn_core_types::access::acl::{EXECUTE, READ};
 use fuser::OpenFlags;
 use libc::c_long;
 
@@ -106,6 +107,18 @@ impl SystemCall {
             libc::SYS_openat | libc::SYS_openat2 | libc::SYS_execveat => Some(self.arguments[1]),
             number => OPENS_BY_PATH.contains(&number).then_some(self.arguments[0]),
         }
+    }
+
+    /// Returns the permission bits that the call needs on the file at the end of its path.
+    pub(super) fn needed_bits(&self) -> u16 {
+        let flags = match self.number {
+            libc::SYS_execve | libc::SYS_execveat => return READ | EXECUTE,
+            libc::SYS_openat => self.arguments[2] as i32,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_open => self.arguments[1] as i32,
+            _ => return 0,
+        };
+        if flags & libc::O_PATH == 0 { READ } else { 0 }
     }
 
     pub(super) fn is_chown(&self) -> bool {

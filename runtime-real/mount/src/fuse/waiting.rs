@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::{ClientError, MasterError};
+use cairn_client::{ClientError, Cluster, MasterError};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -47,6 +47,21 @@ impl Waiting {
         self.has_timed_out.store(has_timed_out, Ordering::Relaxed);
     }
 
+    /// Returns when an outage has outlasted the timeout and still continues.
+    pub(super) async fn until_outage(&self, cluster: &Cluster) {
+        let limit = Duration::from_millis(cluster.tuning().operation_deadline_ms);
+        let step = (limit / 10).clamp(OUTAGE_PROBE_RANGE.0, OUTAGE_PROBE_RANGE.1) / 2;
+        loop {
+            sleep(step).await;
+            let is_suspected =
+                self.has_timed_out.load(Ordering::Relaxed) || cluster.silent_for(limit).is_some();
+            // The masters may be back, and only this operation is slow.
+            if is_suspected && !masters_respond(cluster, step).await {
+                return;
+            }
+        }
+    }
+
     fn exit_deadline(&self, thread: u32) -> Instant {
         let mut exiting = locked(&self.exiting);
         exiting.retain(|_, since| since.elapsed() < EXIT_RECORD_TTL);
@@ -65,7 +80,7 @@ impl FileSystem {
             biased;
             () = work => Ok(()),
             () = self.until_killed(context) => Err(Errno::EINTR),
-            () = self.until_outage() => Err(Errno::EIO),
+            () = self.waiting.until_outage(&self.masters.cluster) => Err(Errno::EIO),
         }
     }
 
@@ -109,28 +124,12 @@ impl FileSystem {
             Some(_) => SIGNAL_POLL_INTERVAL,
             None => EXIT_GRACE,
         };
-        while self.masters_respond(limit()).await {
+        while masters_respond(&self.masters.cluster, limit()).await {
             sleep(SIGNAL_POLL_INTERVAL).await;
         }
     }
+}
 
-    /// Returns when an outage has outlasted the timeout and still continues.
-    async fn until_outage(&self) {
-        let cluster = &self.masters.cluster;
-        let limit = Duration::from_millis(cluster.tuning().operation_deadline_ms);
-        let step = (limit / 10).clamp(OUTAGE_PROBE_RANGE.0, OUTAGE_PROBE_RANGE.1) / 2;
-        loop {
-            sleep(step).await;
-            let is_suspected =
-                self.waiting.has_timed_out.load(Ordering::Relaxed) || cluster.silent_for(limit).is_some();
-            // The masters may be back, and only this operation is slow.
-            if is_suspected && !self.masters_respond(step).await {
-                return;
-            }
-        }
-    }
-
-    async fn masters_respond(&self, within: Duration) -> bool {
-        matches!(timeout(within, self.masters.cluster.ping()).await, Ok(Ok(())))
-    }
+async fn masters_respond(cluster: &Cluster, within: Duration) -> bool {
+    matches!(timeout(within, cluster.ping()).await, Ok(Ok(())))
 }

@@ -20,9 +20,8 @@ use crate::locked;
 use crate::process::{self, Privileges};
 
 /// Returns whether a listing may have the `trusted` names. The kernel guards their values itself.
-fn lists_trusted_names(context: &RequestContext) -> bool {
-    let thread = context.pid();
-    let Some(caller) = Privileges::of(thread) else { return context.uid() == Some(0) };
+pub(super) fn lists_trusted_names(uid: Option<u32>, thread: u32) -> bool {
+    let Some(caller) = Privileges::of(thread) else { return uid == Some(0) };
     // In any other call the names stay in the kernel, where an overlay is copying the file up with its
     // creator's credentials.
     let is_copy_up = || SystemCall::of(thread).is_some_and(|call| !call.lists_xattrs());
@@ -110,7 +109,7 @@ impl FileSystem {
     ) -> Result<Vec<OsString>> {
         let mut stored = self.unrestricted_xattrs(context, number).await?;
         let is_trusted = |attribute: &Xattr| attribute.name.starts_with(Xattr::TRUSTED);
-        if stored.iter().any(is_trusted) && !lists_trusted_names(context) {
+        if stored.iter().any(is_trusted) && !lists_trusted_names(context.uid(), context.pid()) {
             stored.retain(|attribute| !is_trusted(attribute));
         }
         let names = stored.into_iter().map(|attribute| OsString::from(attribute.name));

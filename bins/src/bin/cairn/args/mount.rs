@@ -39,6 +39,9 @@ pub(crate) struct MountArgs {
     ///
     /// `sync`: commit every `write` before it returns.
     ///
+    /// `immutable`: mount a directory in a snapshot, such as `--path /data/.snapshot/v1`, read-only and cached
+    /// without a timeout. Repeated reads are about as fast as from a local disk.
+    ///
     /// `rescue=DIR`: where the mount saves changes that it cannot store (default: ~/.local/state/cairn).
     ///
     /// `trash`: move deleted files to the trash, where they can be restored.

@@ -10,10 +10,12 @@ use cairn_mount::{CacheTimeouts, CommitMode, MountNamespace, MountOptions};
 
 use crate::args::MountArgs;
 
-const FLAGS: [&str; 15] = [
+pub(super) const IMMUTABLE: &str = "immutable";
+const FLAGS: [&str; 16] = [
     "allow_other",
     "dev",
     "idmap",
+    IMMUTABLE,
     "loans",
     "nodeleg",
     "nodev",
@@ -86,6 +88,9 @@ pub(super) fn parse(
         return Err(usage(format!("-o {other}: unknown mount option")));
     }
     let has = |wanted: &str| args.options.iter().any(|option| option == wanted);
+    if has(IMMUTABLE) {
+        check_immutable(&args.options).map_err(usage)?;
+    }
     let mode = commit_mode(has).map_err(usage)?;
     let rescue_dir = args.options.iter().rev().find_map(|option| option.strip_prefix(RESCUE));
     Ok(MountOptions {
@@ -97,6 +102,7 @@ pub(super) fn parse(
         allows_devices: is_enabled(&args.options, "dev"),
         allows_id_mapping: (has("idmap") || has("noidmap")).then(|| is_enabled(&args.options, "idmap")),
         read_only: args.read_only || has("ro"),
+        is_immutable: has(IMMUTABLE),
         uses_trash: has("trash"),
         mode,
         rescue_dir: rescue_dir
@@ -106,6 +112,21 @@ pub(super) fn parse(
         namespace: namespace.clone(),
         ..MountOptions::default()
     })
+}
+
+/// Rejects the options that an immutable mount cannot honour.
+fn check_immutable(options: &[String]) -> Result<(), String> {
+    for option in options {
+        let reason = match option.as_str() {
+            "rw" | "writeback" | "loans" | "sync" | "trash" => "is read-only",
+            _ if [ATTR_TIMEOUT, ENTRY_TIMEOUT, BOTH_TIMEOUTS].iter().any(|name| option.starts_with(name)) => {
+                "caches without a timeout"
+            }
+            _ => continue,
+        };
+        return Err(format!("-o {option} contradicts -o {IMMUTABLE}, which {reason}; give only one of them"));
+    }
+    Ok(())
 }
 
 /// Returns whether `name` is given, and `no` plus that name does not follow it.

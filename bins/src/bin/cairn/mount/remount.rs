@@ -93,5 +93,11 @@ fn new_flags(entry: &Entry, process_options: &[String], requested: &[String]) ->
             ));
         }
     }
+    // The kernel opens its files without asking the mount, so a program could change the cached pages.
+    if !flags.contains(MountFlags::RDONLY)
+        && process_options.iter().any(|option| option == options::IMMUTABLE)
+    {
+        return Err("an immutable mount cannot become writable; remount it with -o ro".to_owned());
+    }
     Ok(flags)
 }
