@@ -116,6 +116,8 @@ struct Directory {
 pub(super) struct Pages {
     limit: usize,
     bytes: usize,
+    /// A page was evicted, and the kernel has not forgotten most of the directories since.
+    is_full: bool,
     directories: BTreeMap<u64, Directory>,
     by_last_use: BTreeMap<u64, PageId>,
     clock: u64,
@@ -125,7 +127,7 @@ pub(super) struct Pages {
 impl Pages {
     pub(super) fn new(limit: usize) -> Pages {
         let (directories, by_last_use) = Default::default();
-        Pages { limit, bytes: 0, directories, by_last_use, clock: 0, last_miss: None }
+        Pages { limit, bytes: 0, is_full: false, directories, by_last_use, clock: 0, last_miss: None }
     }
 
     pub(super) fn clear(&mut self) {
@@ -152,6 +154,7 @@ impl Pages {
             self.by_last_use.remove(&last_use);
             self.bytes -= page.bytes();
         }
+        self.is_full &= self.bytes > self.limit / 2;
     }
 
     /// Returns the page that would have a name, or the first one that was never fetched.
@@ -189,7 +192,7 @@ impl Pages {
 
     /// Records that one entry of a page is needed. Returns whether to fetch the whole page.
     pub(super) fn on_miss(&mut self, id: PageId) -> bool {
-        let has_room = self.bytes < self.limit - self.limit / 16;
+        let has_room = !self.is_full;
         let weight = if self.last_miss.replace(id) == Some(id) { REPEATED_MISS_WEIGHT } else { 1 };
         let entries = self.directory(id.directory).map_or(0, |node| node.known.length);
         let Some(slot) = self.slot(id) else { return false };
@@ -213,6 +216,7 @@ impl Pages {
         while self.bytes > self.limit
             && let Some((_, oldest)) = self.by_last_use.pop_first()
         {
+            self.is_full = true;
             let evicted = self.slot(oldest).and_then(|slot| slot.cached.take());
             self.bytes -= evicted.map_or(0, |(page, _)| page.bytes());
         }

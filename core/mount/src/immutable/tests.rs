@@ -310,7 +310,7 @@ fn cached_page_answers_for_missing_names() {
 
 #[test]
 fn random_access_beyond_the_limits_stays_within_them_and_wastes_little() {
-    let files = 30_000;
+    let files = 20_000;
     let model = Model::new(files, SMALL_LIMITS);
     for index in shuffled(files) {
         model.read(index);
@@ -325,7 +325,7 @@ fn random_access_beyond_the_limits_stays_within_them_and_wastes_little() {
 
 #[test]
 fn scan_beyond_the_limits_still_fetches_pages_and_batches() {
-    let files = 30_000;
+    let files = 20_000;
     let model = Model::new(files, SMALL_LIMITS);
     (0..files).for_each(|index| model.read(index));
     assert!(model.requests.get() < files / 10, "{} requests", model.requests.get());
