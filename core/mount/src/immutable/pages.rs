@@ -1,7 +1,7 @@
 //! Directory entries with their attributes, cached by the page.
 //!
 //! A snapshot's listing never changes, so page `n` of a directory always has the same entries. The name at
-//! which a page begins outlives the page, which can therefore be fetched again by itself. A cached page also
+//! which a page begins outlives the page, which can therefore be fetched again alone. A cached page also
 //! proves that the names between its entries do not exist.
 
 use alloc::boxed::Box;

@@ -32,7 +32,7 @@ pub struct BatchId {
 
 #[derive(Debug)]
 enum Progress {
-    /// One file was read by itself. A single read should not fetch a directory.
+    /// One file was read alone. A single read should not fetch a directory.
     Touched,
     /// This many bytes are reserved for the files.
     Fetching(usize),

@@ -201,7 +201,7 @@ impl<'a, R: Runtime> Tree<'a, R> {
         }
     }
 
-    /// Returns a page for the sake of one entry, unless that entry is cheaper by itself.
+    /// Returns a page for the sake of one entry, unless that entry is cheaper alone.
     async fn page_if_worthwhile(&self, id: PageId) -> Result<Option<Arc<Page>>> {
         match self.with_cache(|cache| cache.pages.get(id).ok_or_else(|| cache.pages.on_miss(id)))? {
             Ok(page) => Ok(Some(page)),

@@ -16,7 +16,7 @@ use super::FileSystem;
 use crate::{locked, process};
 
 /// The kernel reports only the first signal of a call, and not which one, so the thread is polled after that.
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a killed program waits for all of its files to be stored and unlocked. The mount continues that
 /// work afterwards.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ impl FileSystem {
     async fn until_killed(&self, context: &RequestContext) {
         self.until_interrupted(context).await;
         if !process::is_visible(context.pid()) {
-            return self.until_masters_are_silent().await;
+            return until_masters_are_silent(&self.masters.cluster).await;
         }
         while !process::is_dying(context.pid()) {
             sleep(SIGNAL_POLL_INTERVAL).await;
@@ -102,7 +102,7 @@ impl FileSystem {
         let thread = context.pid();
         if let Some(interrupt) = self.flushes.interrupt_of(context.request_id()) {
             interrupt.notified().await;
-            return self.until_masters_are_silent().await;
+            return until_masters_are_silent(&self.masters.cluster).await;
         }
         // Most flushes end within the first pause, and need no look at `/proc`.
         let mut is_already_exiting = locked(&self.waiting.exiting).contains_key(&thread);
@@ -115,18 +115,18 @@ impl FileSystem {
             }
         }
     }
+}
 
-    /// The signal of a thread in another PID namespace is unknown and may be harmless, so it ends a call only
-    /// if the masters do not respond.
-    async fn until_masters_are_silent(&self) {
-        // A killed program closes its files one after the other, and only the first should wait in full.
-        let limit = || match self.masters.cluster.silent_for(EXIT_GRACE) {
-            Some(_) => SIGNAL_POLL_INTERVAL,
-            None => EXIT_GRACE,
-        };
-        while masters_respond(&self.masters.cluster, limit()).await {
-            sleep(SIGNAL_POLL_INTERVAL).await;
-        }
+/// The signal of a thread in another PID namespace is unknown and may be harmless, so it ends a call only
+/// if the masters do not respond.
+pub(super) async fn until_masters_are_silent(cluster: &Cluster) {
+    // A killed program closes its files one after the other, and only the first should wait in full.
+    let limit = || match cluster.silent_for(EXIT_GRACE) {
+        Some(_) => SIGNAL_POLL_INTERVAL,
+        None => EXIT_GRACE,
+    };
+    while masters_respond(cluster, limit()).await {
+        sleep(SIGNAL_POLL_INTERVAL).await;
     }
 }
 

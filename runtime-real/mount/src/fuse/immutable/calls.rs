@@ -16,12 +16,13 @@ use fuser::asynchronous::Result;
 use fuser::{
     AccessFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
     InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, ReplyAttr, ReplyData, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request, Version,
-    Whence,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyXattr, Request, RequestId,
+    Version, Whence,
 };
 use tokio::runtime::Handle;
 
 use super::Immutable;
+use super::signals::Program;
 use crate::fuse::errno::{errno, errno_of, file_type, io_errno};
 use crate::fuse::immediate::if_ready;
 use crate::fuse::names::escaped;
@@ -29,14 +30,12 @@ use crate::fuse::permissions::permission_bits;
 use crate::fuse::requests::FAST_FAIL_TIMEOUT;
 use crate::fuse::space::CLUSTER_BLOCK;
 use crate::fuse::system_calls::SystemCall;
-use crate::{locked, process};
+use crate::locked;
 
 /// The protocol has no value for "never".
 const NO_TIMEOUT: Duration = Duration::from_secs(i32::MAX as u64);
 /// The protocol of Linux 6.16, which can drop all names at once.
 const HAS_EPOCHS: Version = Version(7, 44);
-/// How often a call that waits for the cluster looks whether its program was killed.
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Served {
     file_system: Arc<Immutable>,
@@ -60,12 +59,12 @@ impl Served {
         respond: impl FnOnce(P, Result<T>) + Send + 'static,
     ) {
         let file_system = self.file_system.clone();
-        let thread = request.pid();
+        let caller = Program { request: request.request_id(), thread: request.pid() };
         let mut call: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(async move {
             let result = tokio::select! {
                 biased;
                 result = work(&file_system, &mut reply) => result,
-                () = until_killed(thread) => Err(Errno::EINTR),
+                () = file_system.signals.until_killed(caller, &file_system.cluster) => Err(Errno::EINTR),
                 () = file_system.waiting.until_outage(&file_system.cluster) => Err(Errno::EIO),
             };
             respond(reply, result);
@@ -78,15 +77,6 @@ impl Served {
 }
 
 type Work<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
-
-async fn until_killed(thread: u32) {
-    loop {
-        tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
-        if process::is_visible(thread) && process::is_dying(thread) {
-            return;
-        }
-    }
-}
 
 fn attributes(node: &Node) -> FileAttr {
     let known = &node.known;
@@ -267,6 +257,11 @@ impl Filesystem for Served {
         );
     }
 
+    fn interrupt(&self, _: &Request, interrupted: RequestId) -> Result<()> {
+        self.file_system.signals.on_interrupt(interrupted);
+        Ok(())
+    }
+
     fn forget(&self, _: &Request, number: INodeNo, lookups: u64) {
         self.file_system.cache().forget(number.0, lookups);
     }
@@ -311,7 +306,7 @@ impl Filesystem for Served {
         );
     }
 
-    /// After this error the kernel opens all files by itself, keeps their pages, and sends no `release`.
+    /// After this error the kernel sends neither `open` nor `release`, and keeps each file's pages.
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         reply.error(Errno::ENOSYS);
     }

@@ -3,6 +3,7 @@
 
 mod calls;
 mod large_files;
+mod signals;
 mod xattrs;
 
 use std::collections::HashMap;
@@ -34,6 +35,7 @@ use super::waiting::Waiting;
 use crate::owners::Owners;
 use crate::{MountError, MountOptions, OnExit, locked, mount_table, process};
 use large_files::LargeFiles;
+use signals::Signals;
 
 /// In a shared mount, the id of an owner or group without a local account. Only the kernel checks
 /// permissions there, and it would give the owner's rights to the account `nobody`.
@@ -50,6 +52,7 @@ pub(crate) struct Immutable {
     large_files: LargeFiles,
     fetches: Mutex<HashMap<Fetch, Weak<tokio::sync::Mutex<()>>>>,
     waiting: Waiting,
+    signals: Signals,
     /// The cluster's total and free bytes, as last seen.
     space: Mutex<Option<(u64, u64)>>,
     started: Instant,
@@ -84,6 +87,7 @@ impl Immutable {
             large_files: LargeFiles::default(),
             fetches: Mutex::default(),
             waiting: Waiting::default(),
+            signals: Signals::default(),
             space: Mutex::default(),
             started: Instant::now(),
         };
