@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cairn_client::{ClientError, MasterError};
+use cairn_client::{ClientError, Cluster, MasterError};
 use fuser::Errno;
 use fuser::asynchronous::{RequestContext, Result};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -16,7 +16,7 @@ use super::FileSystem;
 use crate::{locked, process};
 
 /// The kernel reports only the first signal of a call, and not which one, so the thread is polled after that.
-const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a killed program waits for all of its files to be stored and unlocked. The mount continues that
 /// work afterwards.
 const EXIT_GRACE: Duration = Duration::from_secs(1);
@@ -47,6 +47,21 @@ impl Waiting {
         self.has_timed_out.store(has_timed_out, Ordering::Relaxed);
     }
 
+    /// Returns when an outage has outlasted the timeout and still continues.
+    pub(super) async fn until_outage(&self, cluster: &Cluster) {
+        let limit = Duration::from_millis(cluster.tuning().operation_deadline_ms);
+        let step = (limit / 10).clamp(OUTAGE_PROBE_RANGE.0, OUTAGE_PROBE_RANGE.1) / 2;
+        loop {
+            sleep(step).await;
+            let is_suspected =
+                self.has_timed_out.load(Ordering::Relaxed) || cluster.silent_for(limit).is_some();
+            // The masters may be back, and only this operation is slow.
+            if is_suspected && !masters_respond(cluster, step).await {
+                return;
+            }
+        }
+    }
+
     fn exit_deadline(&self, thread: u32) -> Instant {
         let mut exiting = locked(&self.exiting);
         exiting.retain(|_, since| since.elapsed() < EXIT_RECORD_TTL);
@@ -65,7 +80,7 @@ impl FileSystem {
             biased;
             () = work => Ok(()),
             () = self.until_killed(context) => Err(Errno::EINTR),
-            () = self.until_outage() => Err(Errno::EIO),
+            () = self.waiting.until_outage(&self.masters.cluster) => Err(Errno::EIO),
         }
     }
 
@@ -74,7 +89,7 @@ impl FileSystem {
     async fn until_killed(&self, context: &RequestContext) {
         self.until_interrupted(context).await;
         if !process::is_visible(context.pid()) {
-            return self.until_masters_are_silent().await;
+            return until_masters_are_silent(&self.masters.cluster).await;
         }
         while !process::is_dying(context.pid()) {
             sleep(SIGNAL_POLL_INTERVAL).await;
@@ -87,7 +102,7 @@ impl FileSystem {
         let thread = context.pid();
         if let Some(interrupt) = self.flushes.interrupt_of(context.request_id()) {
             interrupt.notified().await;
-            return self.until_masters_are_silent().await;
+            return until_masters_are_silent(&self.masters.cluster).await;
         }
         // Most flushes end within the first pause, and need no look at `/proc`.
         let mut is_already_exiting = locked(&self.waiting.exiting).contains_key(&thread);
@@ -100,37 +115,21 @@ impl FileSystem {
             }
         }
     }
+}
 
-    /// The signal of a thread in another PID namespace is unknown and may be harmless, so it ends a call only
-    /// if the masters do not respond.
-    async fn until_masters_are_silent(&self) {
-        // A killed program closes its files one after the other, and only the first should wait in full.
-        let limit = || match self.masters.cluster.silent_for(EXIT_GRACE) {
-            Some(_) => SIGNAL_POLL_INTERVAL,
-            None => EXIT_GRACE,
-        };
-        while self.masters_respond(limit()).await {
-            sleep(SIGNAL_POLL_INTERVAL).await;
-        }
+/// The signal of a thread in another PID namespace is unknown and may be harmless, so it ends a call only
+/// if the masters do not respond.
+pub(super) async fn until_masters_are_silent(cluster: &Cluster) {
+    // A killed program closes its files one after the other, and only the first should wait in full.
+    let limit = || match cluster.silent_for(EXIT_GRACE) {
+        Some(_) => SIGNAL_POLL_INTERVAL,
+        None => EXIT_GRACE,
+    };
+    while masters_respond(cluster, limit()).await {
+        sleep(SIGNAL_POLL_INTERVAL).await;
     }
+}
 
-    /// Returns when an outage has outlasted the timeout and still continues.
-    async fn until_outage(&self) {
-        let cluster = &self.masters.cluster;
-        let limit = Duration::from_millis(cluster.tuning().operation_deadline_ms);
-        let step = (limit / 10).clamp(OUTAGE_PROBE_RANGE.0, OUTAGE_PROBE_RANGE.1) / 2;
-        loop {
-            sleep(step).await;
-            let is_suspected =
-                self.waiting.has_timed_out.load(Ordering::Relaxed) || cluster.silent_for(limit).is_some();
-            // The masters may be back, and only this operation is slow.
-            if is_suspected && !self.masters_respond(step).await {
-                return;
-            }
-        }
-    }
-
-    async fn masters_respond(&self, within: Duration) -> bool {
-        matches!(timeout(within, self.masters.cluster.ping()).await, Ok(Ok(())))
-    }
+async fn masters_respond(cluster: &Cluster, within: Duration) -> bool {
+    matches!(timeout(within, cluster.ping()).await, Ok(Ok(())))
 }
