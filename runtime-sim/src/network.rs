@@ -38,6 +38,7 @@ mod calls;
 mod intruder;
 mod late_messages;
 mod teardown;
+mod wrong_hints;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -405,6 +406,7 @@ impl State {
                 self.network.connections.remove(&link);
             }
         }
+        let message = wrong_hints::falsify(message);
         self.deliver(target.node, MailboxItem::Message { peer, sender: source.node, message, send_event });
     }
 

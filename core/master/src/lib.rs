@@ -65,6 +65,7 @@ pub use self::raft::messages as peer_messages;
 #[doc(hidden)]
 pub use self::raft::promises::RaftPromises;
 use self::raft::{Membership, RaftNode};
+use self::reports::hint_receiver::HintReceiver;
 pub use self::reports::queue::SessionQueue;
 use self::requests::Clients;
 use self::servers::Registration;
@@ -158,6 +159,7 @@ pub struct Master {
     salvage: Option<log::salvage::Salvage>,
     raft: RaftNode,
     cluster: Cluster,
+    hint_receiver: HintReceiver,
     /// Registrations that arrived before the log was recovered.
     early_registrations: Vec<Registration>,
     clients: Clients,
@@ -186,6 +188,7 @@ impl Master {
             salvage: None,
             raft: RaftNode::new(seed, group, Membership::new(seed, address, masters, joins), adopt),
             cluster: Cluster::new(Rng::stream(seed, "master")),
+            hint_receiver: HintReceiver::default(),
             early_registrations: Vec::new(),
             clients: Clients::new(config.remembered_clients),
             log_authority: LogAuthorityVotes::default(),
@@ -364,6 +367,7 @@ impl Hash for Master {
             salvage: _,
             raft,
             cluster,
+            hint_receiver,
             early_registrations,
             clients,
             log_authority,
@@ -373,6 +377,6 @@ impl Hash for Master {
         let Context { now: _, started: _, wall, phase, config: _, catalog, log, access } = cx;
         (wall, phase, catalog, log, access, checkpoints, raft, cluster, early_registrations, clients)
             .hash(state);
-        (log_authority, leader, next_tick).hash(state);
+        (log_authority, leader, hint_receiver, next_tick).hash(state);
     }
 }

@@ -146,6 +146,12 @@ pub const STANDBY_REPAIR: u32 = 9;
 /// Adds streams with leases, and concatenation that removes its sources.
 pub const STREAMS: u32 = 9;
 
+/// Followers request replica locations from the leader.
+pub const LOCATION_HINTS: u32 = 9;
+
+/// A large restore takes several records. One from the trash sets the change time of all its nodes.
+pub const LARGE_RESTORES: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

@@ -2,11 +2,13 @@
 //! cause.
 
 use std::convert::Infallible;
+use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 
 use cairn_core_catalog::command::{Change, Command};
 use cairn_core_catalog::{Catalog, as_root};
-use cairn_core_master::checkpoint::write_directory;
+use cairn_core_master::checkpoint::{self, write_directory};
 use cairn_core_types::config::{DEFAULT_CHUNK_BYTES, MasterConfig};
 use cairn_core_types::id::{
     BootId, ChunkId, ChunkVersion, ClusterId, Durability, ProcessId, SessionId, UploadId,
@@ -18,7 +20,7 @@ use cairn_core_types::message::{
 use cairn_core_types::time::UnixMs;
 
 use crate::Result;
-use crate::disk::Files;
+use crate::disk::{File, Files};
 use crate::options::Options;
 use crate::placement::{address, rack, server_id, volume_id};
 
@@ -50,9 +52,13 @@ pub(crate) fn directory_of(number: u64) -> String {
     format!("/warehouse/run-{:06}", number / FILES_PER_DIRECTORY)
 }
 
-pub(crate) fn path_of(number: u64) -> String {
+fn name_of(number: u64) -> String {
     let suffix = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    format!("{}/part-{:05}-{suffix:08x}.parquet", directory_of(number), number % FILES_PER_DIRECTORY)
+    format!("part-{:05}-{suffix:08x}.parquet", number % FILES_PER_DIRECTORY)
+}
+
+pub(crate) fn path_of(number: u64) -> String {
+    format!("{}/{}", directory_of(number), name_of(number))
 }
 
 pub(crate) fn home_of(mount: usize) -> String {
@@ -68,28 +74,43 @@ pub(crate) fn sealed(chunk: ChunkId) -> SealedChunk {
 /// Returns the files of the master's directory, from the cache if it has them.
 pub(crate) fn master_directory(options: &Options) -> Result<Files> {
     let Options { servers, racks, mounts, files, .. } = options;
-    let Some(cache) = &options.cache else { return generate(options) };
+    let Some(cache) = &options.cache else {
+        let mut files = Files::new();
+        let Ok(()) = write_directory::<Infallible>(&generate(options)?, |name, bytes| {
+            files.entry(name.into()).or_default().bytes_mut().extend_from_slice(bytes);
+            Ok(())
+        });
+        return Ok(files);
+    };
     let directory = cache.join(format!("{servers}-{racks}-{mounts}-{files}"));
-    if directory.exists() {
-        return read_files(&directory);
+    if !directory.exists() {
+        let partial = directory.with_extension("new");
+        if partial.exists() {
+            std::fs::remove_dir_all(&partial)?;
+        }
+        std::fs::create_dir_all(&partial)?;
+        write_directory(&generate(options)?, |name, bytes| {
+            std::fs::File::options().create(true).append(true).open(partial.join(name))?.write_all(bytes)
+        })?;
+        std::fs::rename(partial, &directory)?;
     }
-    let files = generate(options)?;
-    let partial = directory.with_extension("new");
-    std::fs::create_dir_all(&partial)?;
-    files.iter().try_for_each(|(name, bytes)| std::fs::write(partial.join(name), bytes))?;
-    std::fs::rename(partial, directory)?;
-    Ok(files)
+    open_files(&directory)
 }
 
-fn read_files(directory: &Path) -> Result<Files> {
-    let read = |entry: std::fs::DirEntry| {
-        Ok((entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path())?))
+fn open_files(directory: &Path) -> Result<Files> {
+    let open = |entry: std::fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let file = match checkpoint::index(&name) {
+            Some(_) => File::Cached(std::fs::File::open(entry.path())?, entry.metadata()?.len()),
+            None => File::InMemory(std::fs::read(entry.path())?),
+        };
+        Ok((name, file))
     };
-    std::fs::read_dir(directory)?.map(|entry| read(entry?)).collect()
+    std::fs::read_dir(directory)?.map(|entry| open(entry?)).collect()
 }
 
 /// Snapshots, quotas and the trash grow with the cluster, so that a request that scans them shows up.
-fn generate(options: &Options) -> Result<Files> {
+pub(crate) fn generate(options: &Options) -> Result<Catalog> {
     let mut builder = Builder(Catalog::default());
     let config = MasterConfig::default();
     builder.apply(Change::Format { cluster: CLUSTER })?;
@@ -98,7 +119,9 @@ fn generate(options: &Options) -> Result<Files> {
         let rack = rack(index, options.racks);
         builder.apply(Change::SetServer { server: server_id(index), address: address(index), rack })?;
     }
-    (0..options.files).try_for_each(|number| builder.upload(number))?;
+    for first in (0..options.files).step_by(FILES_PER_DIRECTORY as usize) {
+        builder.fill_directory(first..options.files.min(first + FILES_PER_DIRECTORY))?;
+    }
     builder.mkdir("/deleted")?;
     for number in 0..options.files / FILES_PER_TRASH_ENTRY {
         let path = format!("/deleted/{number}");
@@ -124,12 +147,7 @@ fn generate(options: &Options) -> Result<Files> {
             by_schedule: false,
         })?;
     }
-    let mut files = Files::new();
-    let Ok(()) = write_directory::<Infallible>(&builder.0, |name, bytes| {
-        files.entry(name.into()).or_default().extend_from_slice(bytes);
-        Ok(())
-    });
-    Ok(files)
+    Ok(builder.0)
 }
 
 struct Builder(Catalog);
@@ -145,10 +163,17 @@ impl Builder {
             .map(drop)
     }
 
-    fn upload(&mut self, number: u64) -> Result<()> {
-        if number.is_multiple_of(FILES_PER_DIRECTORY) {
-            self.mkdir(&directory_of(number))?;
-        }
+    /// Uploads the first file, and adds the others in bulk, which is much faster.
+    fn fill_directory(&mut self, numbers: Range<u64>) -> Result<()> {
+        let MasterReply::Status(model) = self.upload(numbers.start)? else {
+            return Err("the catalog did not complete an upload".into());
+        };
+        let others = numbers.skip(1).map(|number| (name_of(number), sealed(ChunkId(number + 1)).crc));
+        Ok(self.0.add_files_like(model.node, others).ok_or("the uploaded file has several extents")?)
+    }
+
+    fn upload(&mut self, number: u64) -> Result<MasterReply> {
+        self.mkdir(&directory_of(number))?;
         if number.is_multiple_of(FILES_PER_DIRECTORY * DIRECTORIES_PER_HOT_ONE) {
             let keeping = Some(Keeping { class: StorageClass::Hot, replicas: STORAGE.replication });
             self.apply(Change::SetClass { identity: as_root(), path: directory_of(number), keeping })?;
@@ -162,7 +187,7 @@ impl Builder {
         self.write_chunk(upload, sealed(ChunkId(number + 1)))
     }
 
-    fn write_chunk(&mut self, upload: UploadId, sealed: SealedChunk) -> Result<()> {
+    fn write_chunk(&mut self, upload: UploadId, sealed: SealedChunk) -> Result<MasterReply> {
         let SealedChunk { chunk, length, crc, .. } = sealed;
         let StorageOptions { replication, quorum, durability, chunk_bytes: capacity } = STORAGE;
         // The catalog forgets the grant with the seal, so any servers will do.
@@ -184,6 +209,6 @@ impl Builder {
             capacity,
         })?;
         self.apply(Change::SealChunk { chunk, version: ChunkVersion(1), length, crc })?;
-        self.apply(Change::CompleteUpload { identity: user(), upload, length, undelete_ms: 0 }).map(drop)
+        self.apply(Change::CompleteUpload { identity: user(), upload, length, undelete_ms: 0 })
     }
 }

@@ -1,6 +1,7 @@
 //! A master's directory, in memory, with the latencies of an SSD.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use cairn_core_master::checkpoint;
@@ -16,7 +17,46 @@ const NANOS_PER_BYTE: u64 = 2;
 /// discarded.
 const NEW_CHECKPOINT: &str = "checkpoint.new";
 
-pub(crate) type Files = BTreeMap<String, Vec<u8>>;
+pub(crate) type Files = BTreeMap<String, File>;
+
+pub(crate) enum File {
+    InMemory(Vec<u8>),
+    /// A generated checkpoint with its length. A large one would not fit in memory beside its catalog.
+    Cached(std::fs::File, u64),
+}
+
+impl Default for File {
+    fn default() -> File {
+        File::InMemory(Vec::new())
+    }
+}
+
+impl File {
+    fn len(&self) -> u64 {
+        match self {
+            File::InMemory(bytes) => bytes.len() as u64,
+            File::Cached(_, length) => *length,
+        }
+    }
+
+    fn read(&self, offset: u64, length: u64) -> Bytes {
+        let offset = offset.min(self.len());
+        let length = length.min(self.len() - offset) as usize;
+        match self {
+            File::InMemory(bytes) => Bytes::copy_from_slice(&bytes[offset as usize..][..length]),
+            File::Cached(file, _) => {
+                let mut bytes = vec![0; length];
+                file.read_exact_at(&mut bytes, offset).expect("the cache does not change during a run");
+                bytes.into()
+            }
+        }
+    }
+
+    pub(crate) fn bytes_mut(&mut self) -> &mut Vec<u8> {
+        let File::InMemory(bytes) = self else { panic!("a master does not change a finished checkpoint") };
+        bytes
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Disk {
@@ -37,7 +77,7 @@ impl Disk {
     /// Frees the memory of the checkpoints that the master has loaded.
     pub(crate) fn discard_checkpoints(&mut self) {
         let checkpoints = self.files.iter_mut().filter(|(name, _)| checkpoint::index(name).is_some());
-        checkpoints.for_each(|(_, bytes)| *bytes = Vec::new());
+        checkpoints.for_each(|(_, file)| *file = File::default());
     }
 
     /// Executes an operation, and returns its duration and its result.
@@ -53,30 +93,29 @@ impl Disk {
         (duration, result)
     }
 
-    fn file(&mut self, path: &DiskPath) -> Result<&mut Vec<u8>, DiskError> {
+    fn file(&mut self, path: &DiskPath) -> Result<&mut File, DiskError> {
         self.files.get_mut(&*path.name).ok_or(DiskError::NotFound)
     }
 
     fn apply(&mut self, request: &DiskRequest) -> DiskResult {
         match request {
             DiskRequest::List(_) => {
-                let entry = |(name, bytes): (&String, &Vec<u8>)| Entry {
+                let entry = |(name, file): (&String, &File)| Entry {
                     name: name.clone(),
-                    length: bytes.len() as u64,
+                    length: file.len(),
                     directory: false,
                 };
                 return Ok(DiskOk::Entries(self.files.iter().map(entry).collect()));
             }
             DiskRequest::Read { path, offset, length } => {
-                let rest = self.file(path)?.get(*offset as usize..).unwrap_or_default();
-                let bytes = Bytes::copy_from_slice(&rest[..rest.len().min(*length as usize)]);
+                let bytes = self.file(path)?.read(*offset, (*length).into());
                 return Ok(DiskOk::Data(Payload::new(*offset, bytes)));
             }
             DiskRequest::Write { path, offset, data, create } => {
                 if *create {
                     self.files.entry(path.name.to_string()).or_default();
                 }
-                let file = self.file(path)?;
+                let file = self.file(path)?.bytes_mut();
                 let mut at = *offset as usize;
                 for part in data.iter().filter(|_| &*path.name != NEW_CHECKPOINT) {
                     file.resize(file.len().max(at + part.len()), 0);
@@ -84,7 +123,9 @@ impl Disk {
                     at += part.len();
                 }
             }
-            DiskRequest::Truncate { path, length } => self.file(path)?.resize(*length as usize, 0),
+            DiskRequest::Truncate { path, length } => {
+                self.file(path)?.bytes_mut().resize(*length as usize, 0)
+            }
             DiskRequest::Rename { from, to } => {
                 let bytes = self.files.remove(&*from.name).ok_or(DiskError::NotFound)?;
                 self.files.insert(to.name.to_string(), bytes);

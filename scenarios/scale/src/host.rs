@@ -293,7 +293,7 @@ fn kind_of(input: &Input<MasterCall>, caller: Option<Caller>, timer: WakeReason)
         (Input::Call { .. }, _) => ("daemon", "metrics"),
         (Input::PeerLost { .. } | Input::PeerAuthenticated { .. }, _) => CLOSED,
         (Input::Message { .. }, Some(Caller::Mount(_, request))) => ("request", request),
-        (Input::Message { message: Message::Masters(_), .. }, _) => ("master", "Raft message"),
+        (Input::Message { message: Message::Masters(_), .. }, _) => ("master", "Raft message or hints"),
         (Input::Message { message: Message::FromServer(message), .. }, _) => match message {
             FromServer::ReportReady | FromServer::ReportPage { .. } => ("chunkserver", "block report"),
             FromServer::Register { .. } => ("chunkserver", "registration"),

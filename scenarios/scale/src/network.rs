@@ -76,6 +76,8 @@ pub(crate) struct Counts {
     pub(crate) longest_request: Span,
     pub(crate) elections: u64,
     pub(crate) report_entries: u64,
+    /// The replicas that the phase has removed, each of which needs one copy.
+    pub(crate) lost_replicas: u64,
     pub(crate) copies_ordered: u64,
     pub(crate) copies_done: u64,
     /// The most copies in flight at once, in the cluster and to one chunkserver.

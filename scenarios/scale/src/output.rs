@@ -14,18 +14,16 @@ const NOTABLE_PERCENT: u64 = 3;
 const MAX_LISTED_ERRORS: usize = 5;
 
 /// Each goal's key, its description, and its highest acceptable value.
-const GOALS: [(&str, &str, f64); 8] = [
+const GOALS: [(&str, &str, f64); 10] = [
     ("longest_step_ms", "longest step of the leader, in ms", 50.0),
     ("idle_percent", "idle leader, in % of a core", 20.0),
     ("request_cost_ratio", "highest cost of a request, relative to --compare", 1.5),
     ("failover_elections", "failover: elections", 1.0),
     ("failover_needless_copies", "failover: needless copies", 0.0),
     ("failover_longest_read_seconds", "failover: longest wait of a reader, in seconds", 30.0),
-    (
-        "failover_seconds_until_readable",
-        "failover: seconds until every file is readable without a lookup",
-        30.0,
-    ),
+    ("failover_seconds_until_confirmed", "failover: seconds until all replicas are confirmed", 10.0),
+    ("failover_seconds_until_repair", "failover: seconds until repair runs", 10.0),
+    ("restart_us_per_replica", "restart: cost of a reported replica, in µs", 1.0),
     ("repair_hours", "repair of 100 TB at 100 MB/s per stream, in hours (extrapolated)", 1.0),
 ];
 
@@ -121,6 +119,7 @@ fn phase_to_json(result: &PhaseResult) -> Value {
     "elections": counts.elections,
         "report_entries": counts.report_entries,
         "copies": counts.copies_ordered,
+        "needless_copies": counts.copies_ordered.saturating_sub(counts.lost_replicas),
         "max_copies_per_server": counts.max_copies_per_server,
         "max_copies": counts.max_copies,
     "drops": counts.drops,
@@ -159,9 +158,11 @@ pub(crate) fn to_json(options: &Options, results: &Results, baseline: Option<&Va
             "idle_percent": phases[Phase::Idle.name()]["busy_percent"],
             "request_cost_ratio": highest_ratio,
             "failover_elections": failover["seconds_until_leader"].as_f64().map(|_| &failover["elections"]),
-            "failover_needless_copies": failover["copies"],
-            "failover_longest_read_seconds": failover["seconds_until_readable"].as_f64().and(failover["longest_request_ms"].as_f64()).map(|ms| ms / 1e3),
-    "failover_seconds_until_readable": failover["seconds_until_readable"],
+            "failover_needless_copies": failover["needless_copies"],
+            "failover_longest_read_seconds": failover["seconds_until_all_replicas_known"].as_f64().and(failover["longest_request_ms"].as_f64()).map(|ms| ms / 1e3),
+            "failover_seconds_until_confirmed": failover["seconds_until_all_replicas_known"],
+            "failover_seconds_until_repair": failover["seconds_until_repair"],
+            "restart_us_per_replica": phases[Phase::Start.name()]["microseconds_per_replica"],
             "repair_hours": phases[Phase::LoseServer.name()]["extrapolated_hours_for_100_tb"],
         },
         "phases": phases,

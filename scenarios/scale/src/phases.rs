@@ -2,7 +2,7 @@
 
 use cairn_core_master::Background;
 use cairn_core_types::config::{DEFAULT_CHUNK_BYTES, ms};
-use cairn_core_types::id::ClientId;
+use cairn_core_types::id::{ChunkId, ClientId};
 use cairn_core_types::message::MasterRequest;
 use cairn_core_types::time::{Span, Time};
 
@@ -23,6 +23,8 @@ const SERVER_BYTES: f64 = 100e12;
 const OBSERVATION: Span = Span::from_ms(3_000);
 /// The rack that fails. It does not have the large server.
 const LOST_RACK: usize = 1;
+/// In a failover, one replica is lost for this many chunkservers.
+const SERVERS_PER_LOSS: usize = 10;
 const OPERATOR: ClientId = ClientId(u64::MAX);
 const OPERATOR_RETRY_INTERVAL: Span = Span::from_ms(1_000);
 
@@ -124,17 +126,33 @@ impl World<'_> {
     fn take_over(&mut self) -> Result<Figures> {
         let started = self.network.now;
         let ready = self.run_until(|world| world.leader().is_some())?;
-        let readable = self.run_until_located(1)?;
-        let located = if readable.is_some() { self.run_until_located(STORAGE.replication)? } else { None };
+        let mut first_copy = None;
+        let known = self.run_until(|world| {
+            first_copy =
+                first_copy.or((world.network.counts.copies_ordered > 0).then_some(world.network.now));
+            world.have_all_reported()
+        })?;
+        let counts = &self.network.counts;
+        let report_steps = ["block report", "decoding"].map(|name| counts.steps.get(&("chunkserver", name)));
+        let report_time: f64 = report_steps.into_iter().flatten().map(|cost| seconds(cost.time)).sum();
+        let mut figures = vec![("seconds_until_leader", seconds_since(started, ready))];
+        if self.network.counts.lost_replicas > 0 {
+            let has_copy = |world: &World| world.network.counts.copies_ordered > 0;
+            let repair = if first_copy.is_some() { first_copy } else { self.run_until(has_copy)? };
+            figures.push(("seconds_until_repair", seconds_since(started, repair)));
+        } else if counts.report_entries > 0 {
+            figures
+                .push(("microseconds_per_replica", Some(report_time * 1e6 / counts.report_entries as f64)));
+        }
+        // The reports must really have told the leader of every replica.
+        let is_located = known.is_some() && self.run_until_located(STORAGE.replication)?.is_some();
+        figures
+            .push(("seconds_until_all_replicas_known", seconds_since(started, known.filter(|_| is_located))));
         let since = self.leader().and_then(|host| Background(&host.master).serving_since());
         let grace_end = since.unwrap_or(started) + ms(self.options.config.startup_grace_ms);
         self.run_for(grace_end.since(self.network.now) + OBSERVATION)?;
         self.hosts.iter_mut().flatten().for_each(|host| host.disk.discard_checkpoints());
-        Ok(vec![
-            ("seconds_until_leader", seconds_since(started, ready)),
-            ("seconds_until_readable", seconds_since(started, readable)),
-            ("seconds_until_all_replicas_known", seconds_since(started, located)),
-        ])
+        Ok(figures)
     }
 
     /// Adds masters as an operator does. Each copies the leader's checkpoint.
@@ -155,10 +173,19 @@ impl World<'_> {
                 }
                 self.run_for(OPERATOR_RETRY_INTERVAL)?;
             }
+            self.hosts.iter_mut().flatten().for_each(|host| host.disk.discard_checkpoints());
         }
-        let figures = vec![("seconds_until_all_vote", seconds_since(started, Some(self.network.now)))];
+        let voting = self.network.now;
+        let replicas = self.options.files * u64::from(STORAGE.replication);
+        let hinted = self.run_until(|world| {
+            let mut followers = world.hosts.iter().flatten().filter(|host| !host.master.is_ready());
+            followers.all(|host| Background(&host.master).hints() >= replicas)
+        })?;
         self.take_over()?;
-        Ok(figures)
+        Ok(vec![
+            ("seconds_until_all_vote", seconds_since(started, Some(voting))),
+            ("seconds_until_all_have_hints", seconds_since(started, hinted)),
+        ])
     }
 
     fn run_workload(&mut self, workload: Workload, span: Span) -> Result<Figures> {
@@ -203,10 +230,19 @@ impl World<'_> {
         Ok(located)
     }
 
+    /// Some chunkservers lose a replica together with the leader. The hints of these are wrong, and their repair
+    /// shows when the new leader begins to repair.
     fn fail_over(&mut self) -> Result<Figures> {
         self.run_until(|world| world.leader().is_some())?;
         let leader = self.leader_index().and_then(|index| self.hosts[index].take());
         leader.ok_or("there is no leader to stop")?.crash(&mut self.network);
+        let losses = self.options.servers.div_ceil(SERVERS_PER_LOSS) as u64;
+        for chunk in
+            (0..losses.min(self.options.files)).map(|loss| ChunkId(1 + self.options.files * loss / losses))
+        {
+            let is_lost = self.servers.iter_mut().any(|server| server.lose_replica(chunk));
+            self.network.counts.lost_replicas += u64::from(is_lost);
+        }
         self.take_over()
     }
 

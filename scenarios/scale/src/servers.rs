@@ -80,6 +80,15 @@ impl Server {
         self.replicas.starting_at(ChunkId(0)).count() as u64
     }
 
+    /// Removes a replica without telling the master. Returns whether the server had one.
+    pub(crate) fn lose_replica(&mut self, chunk: ChunkId) -> bool {
+        let is_held = self.replicas.get(chunk).is_some();
+        if is_held {
+            self.replicas.set(chunk, None);
+        }
+        is_held
+    }
+
     pub(crate) fn start(&mut self, network: &mut Network) {
         self.is_running = true;
         let delay = network.jitter(RECONNECT_INTERVAL);

@@ -2,8 +2,10 @@
 //! deterministic.
 
 use cairn_core_types::config::MasterConfig;
+use cairn_core_types::id::ChunkId;
 use cairn_core_types::time::Span;
 
+use crate::catalog;
 use crate::meter::Cost;
 use crate::network::Counts;
 use crate::options::Options;
@@ -89,8 +91,23 @@ fn work_per_step_does_not_grow_with_the_cluster_but_repair_does() {
 }
 
 #[test]
-fn failover_takes_one_election_and_no_copy() {
+fn failover_takes_one_election_lists_only_what_differs_and_copies_only_what_is_lost() {
     let results = run(SMALL, "--phases failover");
     let failover = counts(&results, Phase::Failover);
-    assert_eq!((failover.elections, failover.copies_ordered), (1, 0));
+    assert_eq!((failover.elections, failover.lost_replicas, failover.copies_ordered), (1, 2, 2));
+    // Each server has one range, and two of them differ.
+    let listed = failover.report_entries;
+    assert!(listed > 0 && listed < counts(&results, Phase::Start).report_entries / 3, "{listed}");
+}
+
+#[test]
+fn files_added_in_bulk_are_like_uploaded_ones() {
+    let options =
+        Options::parse(&["--files", "1500", "--servers", "4", "--mounts", "1"].map(String::from)).unwrap();
+    let catalog = catalog::generate(&options).unwrap();
+    catalog.check_invariants().unwrap();
+    assert_eq!((catalog.counts().files, catalog.counts().chunks), (1_500, 1_500));
+    for chunk in [1, 2, 1_000, 1_001, 1_500].map(ChunkId) {
+        assert_eq!(catalog.sealed(chunk), Some(catalog::sealed(chunk)));
+    }
 }

@@ -1,5 +1,6 @@
 //! The whole cluster, and the loop that advances it.
 
+use cairn_core_master::Background;
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::time::{Span, Time};
 
@@ -83,6 +84,14 @@ impl World<'_> {
             self.run_for(CHECK_INTERVAL)?;
         }
         Ok(Some(self.network.now))
+    }
+
+    /// Returns whether the leader has a complete report from every chunkserver, and no hints.
+    pub(crate) fn have_all_reported(&self) -> bool {
+        self.leader().map(|host| Background(&host.master)).is_some_and(|leader| {
+            let reported = leader.servers().into_iter().filter(|server| server.has_reported);
+            leader.is_indexed() && reported.count() == self.servers.len()
+        })
     }
 
     /// Runs until one leader serves, and knows this many replicas of every generated chunk.

@@ -10,6 +10,7 @@ pub(super) mod deletes;
 pub(super) mod edits;
 pub(super) mod file;
 pub(super) mod fragmented;
+mod generated;
 pub(super) mod holes;
 pub(super) mod missing_data;
 pub(super) mod overwrite;

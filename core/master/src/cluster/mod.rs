@@ -66,10 +66,10 @@ impl Cluster {
         }
     }
 
-    /// Forgets all reports when this master stops leading.
+    /// Forgets the servers when this master stops leading. Their replicas become hints.
     pub(crate) fn reset(&mut self) {
         self.servers = Servers::default();
-        self.locations = Locations::default();
+        self.locations.keep_as_hints();
         self.roster = Roster::default();
         self.is_restore_finished = false;
         self.space_demands = SpaceDemands::default();
@@ -100,6 +100,12 @@ impl Cluster {
     /// Returns whether every chunkserver in the catalog has sent a complete block report.
     pub(super) fn have_all_servers_reported(&self, cx: &Context) -> bool {
         cx.is_ready() && cx.catalog.places().all(|(server, _)| self.locations.has_reported_all(server))
+    }
+
+    /// Returns whether the leader of a Raft group knows all replicas, so that repair need not wait for the end
+    /// of the grace period.
+    pub(super) fn has_taken_over(&self, cx: &Context) -> bool {
+        cx.catalog.voters() > 1 && self.locations.is_indexed() && self.have_all_servers_reported(cx)
     }
 
     /// Returns whether chunkservers are still registering or reporting, so that a missing chunk may appear in

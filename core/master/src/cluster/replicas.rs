@@ -51,9 +51,12 @@ impl Cluster {
     }
 
     /// Returns the servers that can serve a chunk: good replicas in random order, to spread readers, and then
-    /// those not yet sealed.
+    /// those not yet sealed. Without any, it returns those that hints name.
     pub(crate) fn readable_replicas(&mut self, cx: &Context, chunk: ChunkId) -> Vec<ReplicaPlace> {
         let mut replicas = self.locations.replicas(chunk, cx.expected(chunk));
+        if self.locations.has_hints() && replicas.iter().all(|(quality, _)| *quality == Quality::Bad) {
+            replicas = self.locations.hints(chunk, cx.expected(chunk));
+        }
         self.rng.shuffle(&mut replicas);
         let is_in_memory = |replica: &Replica| self.locations.medium(replica) == Some(Medium::Ram);
         replicas.sort_by_key(|(quality, replica)| (*quality, !is_in_memory(replica)));

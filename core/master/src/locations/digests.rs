@@ -3,7 +3,7 @@
 //!
 //! A range's digest equals the chunkserver's only if listing the range would have no effect. A replica whose
 //! report the master acts on, or that its server has yet to confirm, therefore adds a value that no
-//! chunkserver computes.
+//! chunkserver computes. A hint adds what its replica would, so that a match confirms it.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use super::Replica;
 use super::rows::Row;
 use cairn_core_types::id::{ChunkId, ServerId};
 use cairn_core_types::limits::{Limit, REPLICAS_PER_REPORT_PAGE};
-use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaState};
+use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaReport, ReplicaState};
 
 /// The maximum number of ranges in one request, which bounds the chunkserver's work for it.
 const MAX_RANGES_PER_REQUEST: Limit<usize> = Limit::new("reports.ranges_per_request", 128, 1);
@@ -26,9 +26,24 @@ struct Range {
     last: ChunkId,
     replicas: usize,
     digest: u64,
+    /// No replica in the range has a higher chunk id.
+    highest: ChunkId,
 }
 
-/// The disjoint ranges of each server, by their first chunk id. Each began as a page of a block report.
+impl Range {
+    fn empty(last: ChunkId) -> Range {
+        Range { last, replicas: 0, digest: 0, highest: ChunkId::MIN }
+    }
+
+    fn add(&mut self, chunk: ChunkId, summand: u64) {
+        self.replicas += 1;
+        self.digest = self.digest.wrapping_add(summand);
+        self.highest = self.highest.max(chunk);
+    }
+}
+
+/// The disjoint ranges of each server, by their first chunk id. Each began as a page of a block report, or as
+/// that many hints.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Digests(BTreeMap<ServerId, BTreeMap<ChunkId, Range>>);
 
@@ -61,11 +76,10 @@ impl Digests {
         {
             ranges.remove(&first);
         }
-        let mut range = Range { last: *ids.end(), replicas: 0, digest: 0 };
+        let mut range = Range::empty(*ids.end());
         for row in rows {
             for replica in row.replicas.iter().filter(|replica| replica.server == server) {
-                range.replicas += 1;
-                range.digest = range.digest.wrapping_add(summand(&row, replica));
+                range.add(replica.report.chunk, summand(&row, replica));
             }
         }
         ranges.insert(*ids.start(), range);
@@ -77,22 +91,52 @@ impl Digests {
         let is_missing_from =
             |row: &Row, replica: &Replica| !is_as_readable || !row.replicas.contains(replica);
         for replica in old.replicas.iter().filter(|replica| is_missing_from(new, replica)) {
-            if let Some(range) = self.range_of(replica) {
+            if let Some(range) = self.range_of(replica.server, replica.report.chunk) {
                 range.replicas = range.replicas.saturating_sub(1);
                 range.digest = range.digest.wrapping_sub(summand(old, replica));
             }
         }
         for replica in new.replicas.iter().filter(|replica| is_missing_from(old, replica)) {
-            if let Some(range) = self.range_of(replica) {
-                range.replicas += 1;
-                range.digest = range.digest.wrapping_add(summand(new, replica));
+            if let Some(range) = self.range_of(replica.server, replica.report.chunk) {
+                range.add(replica.report.chunk, summand(new, replica));
             }
         }
     }
 
-    fn range_of(&mut self, replica: &Replica) -> Option<&mut Range> {
-        let chunk = replica.report.chunk;
-        let (_, range) = self.0.get_mut(&replica.server)?.range_mut(..=chunk).next_back()?;
+    /// Accounts for a new replica that needs no action, of a chunk that is readable.
+    pub(super) fn add_settled(&mut self, server: ServerId, report: &ReplicaReport) {
+        if let Some(range) = self.range_of(server, report.chunk) {
+            range.add(report.chunk, report.digest());
+        }
+    }
+
+    /// Begins a new range at `chunk` if the current one is full and can end there. Hints arrive mostly in
+    /// order, so their ranges get the size of a page.
+    pub(super) fn make_room(&mut self, server: ServerId, chunk: ChunkId) {
+        let Some(range) = self.range_of(server, chunk) else { return };
+        if range.replicas >= REPLICAS_PER_REPORT_PAGE.get() && chunk > range.highest {
+            let last = core::mem::replace(&mut range.last, ChunkId(chunk.0 - 1));
+            self.merge_small_ranges(server);
+            self.0.entry(server).or_default().insert(chunk, Range::empty(last));
+        }
+    }
+
+    /// Returns whether a server's ranges cover all chunk ids.
+    pub(super) fn is_complete(&self, server: ServerId) -> bool {
+        let mut next = Some(ChunkId::MIN);
+        let mut ranges = self.0.get(&server).into_iter().flatten();
+        let is_contiguous = ranges.all(|(first, range)| {
+            core::mem::replace(&mut next, range.last.0.checked_add(1).map(ChunkId)) == Some(*first)
+        });
+        is_contiguous && next.is_none()
+    }
+
+    pub(super) fn retain(&mut self, is_retained: impl Fn(ServerId) -> bool) {
+        self.0.retain(|server, _| is_retained(*server));
+    }
+
+    fn range_of(&mut self, server: ServerId, chunk: ChunkId) -> Option<&mut Range> {
+        let (_, range) = self.0.get_mut(&server)?.range_mut(..=chunk).next_back()?;
         (chunk <= range.last).then_some(range)
     }
 
@@ -115,6 +159,7 @@ impl Digests {
                 {
                     previous.last = range.last;
                     previous.replicas += range.replicas;
+                    previous.highest = previous.highest.max(range.highest);
                     previous.digest = previous.digest.wrapping_add(range.digest);
                 }
                 _ => merged.push((first, range)),
@@ -123,21 +168,25 @@ impl Digests {
         *ranges = merged.into_iter().collect();
     }
 
-    /// Returns consecutive ranges from `first` on. The first one without a digest ends the list.
-    pub(super) fn ranges_from(&self, server: ServerId, mut first: ChunkId) -> Vec<RangeDigest> {
+    /// Returns consecutive ranges from `first` on. The first one without a digest ends the list, and so does
+    /// an oversized one. That has a digest only if it holds hints, because listing it would delay a new leader.
+    pub(super) fn ranges_from(
+        &self,
+        server: ServerId,
+        mut first: ChunkId,
+        has_hints: bool,
+    ) -> Vec<RangeDigest> {
         let mut list = Vec::new();
         for (&start, range) in self.0.get(&server).map(|ranges| ranges.range(first..)).into_iter().flatten() {
+            let is_oversized = range.replicas > MAX_RANGE_PAGES * REPLICAS_PER_REPORT_PAGE.get();
             let next = if start == first {
-                RangeDigest {
-                    last: range.last,
-                    digest: (range.replicas <= MAX_RANGE_PAGES * REPLICAS_PER_REPORT_PAGE.get())
-                        .then_some(range.digest),
-                }
+                RangeDigest { last: range.last, digest: (has_hints || !is_oversized).then_some(range.digest) }
             } else {
                 RangeDigest { last: ChunkId(start.0 - 1), digest: None }
             };
             list.push(next);
             if next.digest.is_none()
+                || is_oversized
                 || next.last == END_OF_REPORT
                 || list.len() == MAX_RANGES_PER_REQUEST.get()
             {

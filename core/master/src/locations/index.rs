@@ -1,6 +1,8 @@
 //! Indexes sealed chunks by the repair or cleanup that they need. [`super::Locations`] maintains it.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Ordering;
 
 use super::set::ChunkSet;
 use cairn_core_types::id::{ChunkId, ServerId};
@@ -30,6 +32,15 @@ impl Health {
     /// Returns whether some server can serve the chunk.
     pub(super) fn is_readable(self) -> bool {
         !matches!(self, Health::Unindexed | Health::Missing)
+    }
+
+    /// Returns the state of a chunk whose `count` replicas are all good, and count towards its `target`.
+    pub(super) fn of_count(count: u8, target: u8) -> Health {
+        match count.cmp(&target) {
+            Ordering::Less => Health::Under(count),
+            Ordering::Equal => Health::Fine,
+            Ordering::Greater => Health::Over,
+        }
     }
 
     pub(super) fn to_byte(self) -> u8 {
@@ -138,6 +149,10 @@ impl Index {
         } else {
             self.draining.remove(&server);
         }
+    }
+
+    pub(super) fn draining_servers(&self) -> Vec<ServerId> {
+        self.draining.keys().copied().collect()
     }
 
     /// Returns whether a server is draining.

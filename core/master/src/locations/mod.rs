@@ -1,5 +1,5 @@
 //! Replica locations as reported by the chunkservers. They are not logged, and are rebuilt from block reports
-//! whenever the master starts.
+//! whenever the master starts. A follower keeps them as [hints], which no query here counts as replicas.
 //!
 //! A replica is *good* if it is sealed at the logged version, length and checksum (chunk protocol, rule 16),
 //! *readable* if it is still fenced at the version before the seal with exactly the sealed length, and
@@ -7,10 +7,12 @@
 //!
 //! Queries use `Rows`, which is always up to date, including events that affect a whole server. The `Index`
 //! of chunks that need attention agrees with it except for the chunks in `reindex_queue`: a server can hold
-//! millions, so they are reindexed in steps. Code that acts on the index must check the rows first.
+//! millions, so they are reindexed in steps. The index also assumes that hints are true, so that confirming
+//! them changes nothing in it. Code that acts on the index must check the rows first.
 
 mod classify;
 mod digests;
+pub(super) mod hints;
 mod holders;
 mod index;
 mod reports;
@@ -26,6 +28,8 @@ use alloc::vec::Vec;
 use smallvec::SmallVec;
 
 use self::digests::Digests;
+use self::hints::Unconfirmed;
+use self::holders::Evidence;
 use self::index::{Health, Index};
 pub(super) use self::reports::{BlockReportPart, PageOutcome};
 use self::rows::{Replicas, Row, Rows};
@@ -87,12 +91,30 @@ pub(crate) struct Replica {
     /// Whether the server reported it in its current session. A replica from an earlier session may have been
     /// lost in a power failure.
     confirmed: bool,
+    /// Whether the master knows it only from another master, or from an earlier term.
+    is_hint: bool,
 }
 
 impl Replica {
     /// Returns whether this replica can justify dropping others.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.confirmed
+    }
+
+    fn evidence(&self) -> Evidence {
+        if self.is_hint {
+            Evidence::Hint
+        } else if self.confirmed {
+            Evidence::CurrentSession
+        } else {
+            Evidence::EarlierSession
+        }
+    }
+
+    /// Returns the first block report that retracts this replica by omitting it. The number that a hint has
+    /// stored belongs to another session.
+    fn required_from(&self) -> u64 {
+        if self.is_hint { 0 } else { self.required_from_report }
     }
 }
 
@@ -153,6 +175,10 @@ pub(crate) struct Locations {
     is_memory_durable: bool,
     /// Stripes to reassess because the state of a shard changed.
     stripes_to_assess: ChunkSet,
+    /// The servers that have hints.
+    hinted: BTreeMap<ServerId, Unconfirmed>,
+    /// The chunks whose rows have changed, while followers are being sent hints.
+    changed: Option<ChunkSet>,
 }
 
 /// Compares a reported replica with the logged chunk.
@@ -167,6 +193,12 @@ fn quality(replica: &ReplicaReport, expected: Expected) -> Quality {
         }
         _ => Quality::Bad,
     }
+}
+
+/// Returns the target of a chunk that needs nothing but that number of good replicas, and otherwise 0.
+fn plain_target(expected: Expected) -> u8 {
+    let is_plain = |target: &StorageTarget| target.group.is_none() && target.class != StorageClass::Scratch;
+    expected.map(|(_, target)| target).filter(is_plain).map_or(0, |target| target.replicas)
 }
 
 /// Returns the number of distinct servers among the replicas that satisfy `counts`.
@@ -186,7 +218,9 @@ impl Locations {
 
     /// Returns the replicas of a chunk with their quality, best first.
     pub(crate) fn replicas(&self, chunk: ChunkId, expected: Expected) -> RatedReplicas {
-        self.rate(&self.rows.get(chunk).replicas, expected)
+        let mut replicas = self.rows.get(chunk).replicas;
+        replicas.retain(|replica| !replica.is_hint);
+        self.rate(&replicas, expected)
     }
 
     /// Returns the number of servers with a good replica of a sealed chunk. Replicas in memory count only if
@@ -219,9 +253,17 @@ impl Locations {
     /// Handles a server's new session. Replicas on volumes that it no longer has are forgotten. The others
     /// are unconfirmed until it reports them.
     pub(crate) fn new_session(&mut self, server: ServerId, has_volume: impl Fn(VolumeId) -> bool) {
+        let keeps_hints =
+            self.hinted.contains_key(&server) && self.rows.holders.has_only_hints(server, &has_volume);
+        if !keeps_hints {
+            self.discard_hints(server);
+        }
         self.progress.insert(server, ReportProgress::default());
-        self.digests.forget(server);
         self.unacknowledged_drops.retain(|(owner, _)| *owner != server);
+        if keeps_hints {
+            return;
+        }
+        self.digests.forget(server);
         if self.rows.new_session(server, has_volume) {
             self.queue_reindex(server, ReindexCause::Loss);
         }
@@ -243,6 +285,7 @@ impl Locations {
         self.rows.server_died(server);
         self.queue_reindex(server, ReindexCause::Loss);
         self.by_server.remove(&server);
+        self.hinted.remove(&server);
     }
 
     /// Queues all chunks of a server for reindexing.
@@ -258,9 +301,9 @@ impl Locations {
         let next = self.reindex_queue.iter().max_by_key(|(_, queue)| queue.is_loss);
         let Some((&server, queue)) = next else { return };
         for chunk in queue.chunks.from(ChunkId::MIN).take(budget).collect::<Vec<ChunkId>>() {
-            let Row { health, replicas } = self.rows.get(chunk);
-            self.update_server_index(server, chunk, &replicas);
-            self.store(chunk, health, replicas, expected(chunk));
+            let old = self.rows.get(chunk);
+            self.update_server_index(server, chunk, &old.replicas);
+            self.store(chunk, &old, old.replicas.clone(), expected(chunk));
             if let Some(queue) = self.reindex_queue.get_mut(&server) {
                 queue.chunks.remove(chunk);
             }
@@ -268,9 +311,14 @@ impl Locations {
         self.reindex_queue.retain(|_, queue| !queue.chunks.is_empty());
     }
 
-    /// Returns whether the index agrees with the rows.
+    /// Returns whether the index agrees with the replicas that count.
     pub(crate) fn is_indexed(&self) -> bool {
-        self.reindex_queue.is_empty()
+        !self.needs_reindex() && !self.has_hints()
+    }
+
+    /// Returns whether [`Self::reindex_some`] has work.
+    pub(crate) fn needs_reindex(&self) -> bool {
+        !self.reindex_queue.is_empty()
     }
 
     /// Records that a server was ordered to drop its replica.
@@ -329,13 +377,14 @@ impl Locations {
         expected: Expected,
         mut is_retained: impl FnMut(&Replica) -> bool,
     ) -> bool {
-        let Row { health, mut replicas } = self.rows.get(chunk);
+        let old = self.rows.get(chunk);
+        let mut replicas = old.replicas.clone();
         let before = replicas.len();
         replicas.retain(|replica| is_retained(replica));
         let removed = replicas.len() != before;
         if removed {
             self.update_server_index(server, chunk, &replicas);
-            self.store(chunk, health, replicas, expected);
+            self.store(chunk, &old, replicas, expected);
         }
         removed
     }
@@ -351,12 +400,12 @@ impl Locations {
 
     /// Reindexes a chunk after its catalog entry changed.
     pub(crate) fn refresh(&mut self, chunk: ChunkId, expected: Expected) {
-        let Row { health, replicas } = self.rows.get(chunk);
-        self.store(chunk, health, replicas, expected);
+        let old = self.rows.get(chunk);
+        self.store(chunk, &old, old.replicas.clone(), expected);
     }
 
-    /// Stores a chunk's replicas and updates the index. `old` is the chunk's previous state.
-    fn store(&mut self, chunk: ChunkId, old: Health, replicas: Replicas, expected: Expected) {
+    /// Stores a chunk's replicas and updates the index. `old` is the chunk's current row.
+    fn store(&mut self, chunk: ChunkId, old: &Row, replicas: Replicas, expected: Expected) {
         invariant!(
             replicas.iter().all(|r| r.report.chunk == chunk),
             "{chunk} got a replica of another chunk"
@@ -367,7 +416,7 @@ impl Locations {
         // This also catches a replica in memory of a chunk that belongs on disks, which is surplus.
         let has_duplicate =
             rated.iter().filter(|(quality, _)| *quality == Quality::Good).count() > usize::from(good);
-        self.index.reclassify(chunk, old, health);
+        self.index.reclassify(chunk, old.health, health);
         self.index.set_needs_read_only(chunk, self.needs_read_only(&rated, expected, health));
         if let Some(group) = expected.and_then(|(_, target)| target.group) {
             self.touch_stripe(group);
@@ -376,9 +425,12 @@ impl Locations {
         self.index.set_scratch(chunk, is_scratch && health.is_readable());
         self.index.set_needs_cleanup(chunk, (has_bad || has_duplicate) && health != Health::Unindexed);
         self.index.set_needed(chunk, health, |server| rated.iter().any(|(_, r)| r.server == server));
-        let row = Row { health, replicas };
-        self.digests.update(&self.rows.get(chunk), &row);
+        let do_all_count = usize::from(good) == rated.len() && replicas.iter().all(|r| self.counts(r));
+        let row =
+            Row { health, plain_target: if do_all_count { plain_target(expected) } else { 0 }, replicas };
+        self.digests.update(old, &row);
         self.rows.set(chunk, &row);
+        self.note_change(chunk);
     }
 
     /// Queues a stripe for reassessment.
@@ -462,8 +514,10 @@ impl Locations {
                 self.read_only_volumes.remove(&volume.volume)
             };
             let medium = volume.medium.filter(|medium| *medium != Medium::Hdd);
-            if self.media.get(&volume.volume).copied() != medium {
-                changed = true;
+            let known = self.media.get(&volume.volume).copied();
+            if known != medium {
+                // Only stripes tell SSDs from spinning disks, and all are assessed after the last hint.
+                changed |= !self.hinted.contains_key(&server) || [known, medium].contains(&Some(Medium::Ram));
                 is_loss |= medium == Some(Medium::Ram);
                 match medium {
                     Some(medium) => {
@@ -489,7 +543,11 @@ impl Locations {
     pub(crate) fn class_counts(&self, sealed: u64, scratch: u64) -> (u64, u64, u64, u64) {
         let (under, missing, over, lost_scratch) = self.index.counts(sealed, scratch);
         let possible_losses = self.reindex_queue.values().filter(|queue| queue.is_loss);
-        (under + possible_losses.map(|queue| queue.chunks.len()).sum::<u64>(), missing, over, lost_scratch)
+        let under = under + possible_losses.map(|queue| queue.chunks.len()).sum::<u64>();
+        // Each hint may be wrong, and the only replica of its chunk.
+        let hints = self.hint_count();
+        let with_hints = |count: u64| count.max((count + hints).min(sealed.saturating_sub(lost_scratch)));
+        (with_hints(under), with_hints(missing), over.saturating_sub(hints), lost_scratch)
     }
 
     /// Starts or cancels the drain of a server. Replicas on a draining server serve reads and copies, but do
@@ -530,6 +588,7 @@ impl Locations {
 
     /// Returns the number of chunks of which a server has replicas.
     pub(crate) fn held_by(&self, server: ServerId) -> u64 {
-        self.by_server.get(&server).map_or(0, ChunkSet::len)
+        let Some(chunks) = self.by_server.get(&server) else { return 0 };
+        self.hinted.get(&server).map_or(chunks.len(), |hints| chunks.count_before(hints.first))
     }
 }

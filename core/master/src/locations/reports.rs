@@ -4,11 +4,11 @@ use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
-use super::rows::{Replicas, Row};
-use super::{Expected, Locations, Replica, ReportProgress};
+use super::rows::Replicas;
+use super::{Expected, Locations, Quality, Replica, ReportProgress, plain_target, quality};
 use cairn_core_types::id::{ChunkId, ServerId};
 use cairn_core_types::limits::Limit;
-use cairn_core_types::message::{END_OF_REPORT, RangeDigest, ReplicaReport, digest_of};
+use cairn_core_types::message::{END_OF_REPORT, Medium, RangeDigest, ReplicaReport, ReplicaState, digest_of};
 use cairn_core_types::reached;
 
 /// The maximum number of replicas that one page removes by omitting them, which bounds the time for a page.
@@ -77,7 +77,7 @@ impl Locations {
 
     /// Returns the ranges for a request of the page that begins at `first`.
     pub(crate) fn known_ranges(&self, server: ServerId, first: ChunkId) -> Vec<RangeDigest> {
-        self.digests.ranges_from(server, first)
+        self.digests.ranges_from(server, first, self.hinted.contains_key(&server))
     }
 
     /// Applies one part of a block report that the server has sent unasked. Each part continues the previous
@@ -143,7 +143,7 @@ impl Locations {
                 number == 1 && self.progress.get(&server).is_some_and(|progress| progress.is_paged);
             let due = number + u64::from(is_first_fetched);
             for chunk in omitted {
-                let is_retained = |r: &Replica| r.server != server || r.required_from_report > due;
+                let is_retained = |r: &Replica| r.server != server || r.required_from() > due;
                 if self.retain(server, chunk, expected(chunk), is_retained) {
                     reached!("locations.unreported");
                 }
@@ -154,12 +154,49 @@ impl Locations {
             required_from_report: Some(number.saturating_add(1)),
             complete_in: (!ids.is_empty()).then_some(number),
         };
+        let is_ordinary = !ids.is_empty()
+            && self.progress.get(&server).is_some_and(|progress| number <= progress.number)
+            && !self.index.is_draining(server)
+            && !self.is_dropping(server);
         for reported in replicas.chunk_by(|a, b| a.chunk == b.chunk) {
+            if is_ordinary
+                && let [report] = reported
+                && self.add_good_replica(server, report, &expected)
+            {
+                continue;
+            }
             if self.record_replicas(source, reported, &expected) {
                 outcome.to_examine.extend_from_slice(reported);
             }
         }
         outcome
+    }
+
+    /// Records a listed replica if it is new, good and counts, like all others of its chunk. Returns whether it
+    /// did. Nearly every replica of a first report takes this shortcut past [`Self::record_replicas`].
+    fn add_good_replica(
+        &mut self,
+        server: ServerId,
+        report: &ReplicaReport,
+        expected: impl Fn(ChunkId) -> Expected,
+    ) -> bool {
+        if report.state != ReplicaState::Sealed
+            || self.read_only_volumes.contains(&report.volume)
+            || self.media.get(&report.volume) == Some(&Medium::Ram)
+        {
+            return false;
+        }
+        let chunk = report.chunk;
+        let plain_target = || {
+            let expected = expected(chunk);
+            if quality(report, expected) == Quality::Good { plain_target(expected) } else { 0 }
+        };
+        let Some((old, new)) = self.rows.append(server, report, plain_target) else { return false };
+        self.index.reclassify(chunk, old, new);
+        self.by_server.entry(server).or_default().insert(chunk);
+        self.digests.add_settled(server, report);
+        self.note_change(chunk);
+        true
     }
 
     /// Returns the server's known chunks among `ids` that `listed` lacks. It stops after [`MAX_OMISSIONS`]
@@ -194,14 +231,15 @@ impl Locations {
     ) -> bool {
         let ReportSource { server, complete_in, .. } = source;
         let Some(chunk) = reported.first().map(|report| report.chunk) else { return false };
-        let Row { health, mut replicas } = self.rows.get(chunk);
+        let old = self.rows.get(chunk);
+        let health = old.health;
+        let mut replicas = old.replicas.clone();
         let mut changed = false;
         if let Some(number) = complete_in {
             let is_reported = |volume| reported.iter().any(|report| report.volume == volume);
             let before = replicas.len();
-            replicas.retain(|r| {
-                r.server != server || r.required_from_report > number || is_reported(r.report.volume)
-            });
+            replicas
+                .retain(|r| r.server != server || r.required_from() > number || is_reported(r.report.volume));
             changed = replicas.len() != before;
         }
         if self.unacknowledged_drops.contains(&(server, chunk)) {
@@ -213,7 +251,7 @@ impl Locations {
         }
         if changed {
             self.update_server_index(server, chunk, &replicas);
-            self.store(chunk, health, replicas, expected(chunk));
+            self.store(chunk, &old, replicas, expected(chunk));
         }
         changed || !health.is_readable() || self.index.needs_replica_cleanup(chunk)
     }
@@ -223,7 +261,7 @@ impl Locations {
         let ReportSource { server, required_from_report, complete_in } = source;
         let in_report = complete_in.is_some();
         let known = replicas.iter_mut().find(|r| r.server == server && r.report.volume == report.volume);
-        let required_before = known.as_ref().map_or(0, |replica| replica.required_from_report);
+        let required_before = known.as_ref().map_or(0, |replica| replica.required_from());
         let required_from_report = required_from_report.map_or(0, |number| number.max(required_before));
         let current_report = self.progress.get(&server).map_or(0, |progress| progress.number);
         // A replica from one report must be in the next. That is the default, stored as 0.
@@ -233,6 +271,7 @@ impl Locations {
             report,
             required_from_report: if is_default { 0 } else { required_from_report },
             confirmed: true,
+            is_hint: false,
         };
         match known {
             Some(replica) => core::mem::replace(replica, new) != new,

@@ -2,12 +2,11 @@
 //! a small holder number.
 //!
 //! A page holds the rows of [`PAGE`] consecutive chunks, in order. A row consists of the chunk's slot in the
-//! page (1 byte), the length of the rest, the chunk's health (1 byte), the version, length and checksum of
-//! the first replica, and then each replica's holder number, shifted left by one. The low bit is set if the
+//! page (1 byte), the length of the rest, the chunk's health and plain target (1 byte each), the version,
+//! length and checksum of the first replica, and then each replica's holder number, shifted left by one. The low bit is set if the
 //! replica is not sealed, differs from the first one, or has a `required_from_report`.
 //! Its own fields then follow.
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::hash::{Hash, Hasher};
@@ -15,7 +14,7 @@ use core::ops::Range;
 use smallvec::SmallVec;
 
 use super::Replica;
-use super::holders::Holders;
+use super::holders::{Evidence, Holders};
 use super::index::Health;
 use cairn_core_catalog::tree::number;
 use cairn_core_types::id::{ChunkId, ChunkVersion, ServerId, VolumeId};
@@ -24,6 +23,12 @@ use cairn_core_types::message::{ReplicaReport, ReplicaState};
 /// The number of chunks per page. A change rewrites half a page on average, and each page has about 30 bytes
 /// of overhead.
 const PAGE: u64 = 32;
+/// The capacity of a page changes in steps of this many bytes, so that most changes need no allocation.
+const CAPACITY_STEP: usize = 128;
+
+/// The offset of the first replica's version in the body of a row.
+const IDENTITY_OFFSET: usize = 2;
+const MAX_NUMBER_BYTES: usize = 10;
 
 const STATES: [ReplicaState; 5] = [
     ReplicaState::Sealed,
@@ -40,15 +45,20 @@ pub(super) type Replicas = SmallVec<Replica, 3>;
 #[derive(Clone, Debug, Default, PartialEq, Hash)]
 pub(super) struct Row {
     pub(super) health: Health,
+    /// The replication target if the health depends only on the number of replicas, and otherwise 0. It lets
+    /// [`Rows::append`] add a replica without the catalog.
+    pub(super) plain_target: u8,
     pub(super) replicas: Replicas,
 }
 
 /// The map from chunks to rows. A row without replicas is not stored.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rows {
-    holders: Holders,
-    pages: BTreeMap<u64, Box<[u8]>>,
+    pub(super) holders: Holders,
+    pages: BTreeMap<u64, Vec<u8>>,
     len: usize,
+    /// A buffer for encoding.
+    scratch: Vec<u8>,
 }
 
 /// A cursor for decoding a row.
@@ -104,6 +114,23 @@ fn find(page: &[u8], slot: u8) -> (Range<usize>, usize) {
     (start..start, start)
 }
 
+/// Replaces a range of a page.
+fn splice(page: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
+    let old_length = page.len();
+    let length = old_length - range.len() + new.len();
+    let end = range.start + new.len();
+    if length > page.capacity() {
+        page.reserve_exact(length.next_multiple_of(CAPACITY_STEP) - old_length);
+    }
+    page.resize(length.max(old_length), 0);
+    page.copy_within(range.end..old_length, end);
+    page[range.start..end].copy_from_slice(new);
+    page.truncate(length);
+    if length + 2 * CAPACITY_STEP < page.capacity() {
+        page.shrink_to(length.next_multiple_of(CAPACITY_STEP));
+    }
+}
+
 impl Rows {
     /// Returns the number of chunks with replicas.
     pub(super) fn len(&self) -> usize {
@@ -126,11 +153,6 @@ impl Rows {
         &page[body..row.end]
     }
 
-    /// Returns the stored health of a chunk.
-    pub(super) fn health(&self, chunk: ChunkId) -> Health {
-        self.bytes(chunk).first().map_or(Health::Unindexed, |health| Health::from_byte(*health))
-    }
-
     pub(super) fn get(&self, chunk: ChunkId) -> Row {
         let replica =
             |EncodedReplica { holder, identity: (version, length, crc), state, required_from_report }| {
@@ -141,21 +163,23 @@ impl Rows {
                     report,
                     required_from_report: if holder.is_confirmed { required_from_report } else { 0 },
                     confirmed: holder.is_confirmed,
+                    is_hint: holder.is_hint(chunk),
                 };
                 (!holder.is_gone).then_some(replica)
             };
-        let replicas = decode_replicas(self.bytes(chunk)).filter_map(replica).collect();
-        Row { health: self.health(chunk), replicas }
+        let body @ &[health, plain_target, ..] = self.bytes(chunk) else { return Row::default() };
+        let replicas = decode_replicas(body).filter_map(replica).collect();
+        Row { health: Health::from_byte(health), plain_target, replicas }
     }
 
     pub(super) fn set(&mut self, chunk: ChunkId, row: &Row) {
         let mut body = Vec::with_capacity(32);
         if let Some(first) = row.replicas.first().map(|replica| identity(&replica.report)) {
-            body.push(row.health.to_byte());
+            body.extend([row.health.to_byte(), row.plain_target]);
             put_identity(&mut body, first);
             for replica in &row.replicas {
-                let Replica { server, report, required_from_report, confirmed } = replica;
-                let holder = self.holders.acquire(*server, report.volume, *confirmed) as u64;
+                let Replica { server, report, required_from_report, .. } = replica;
+                let holder = self.holders.acquire(*server, report.volume, replica.evidence()) as u64;
                 let is_plain = identity(report) == first
                     && report.state == ReplicaState::Sealed
                     && *required_from_report == 0;
@@ -170,28 +194,70 @@ impl Rows {
         self.replace(chunk, &body);
     }
 
+    /// Adds a sealed replica that counts towards its chunk's target, without decoding the row. Returns the
+    /// chunk's health before and after, or `None` if the caller must use [`Self::set`]. For a chunk without a
+    /// row, `plain_target` must also verify that the replica is good.
+    pub(super) fn append(
+        &mut self,
+        server: ServerId,
+        report: &ReplicaReport,
+        plain_target: impl FnOnce() -> u8,
+    ) -> Option<(Health, Health)> {
+        let (number, slot) = page_and_slot(report.chunk);
+        let page = self.pages.get_mut(&number).map(|page| (find(page, slot), page));
+        let Some(((row, body), page)) = page.filter(|((row, _), _)| !row.is_empty()) else {
+            return self.begin_row(server, report, plain_target()).map(|health| (Health::Unindexed, health));
+        };
+        let target = page[body + 1];
+        let mut count = 1_u8;
+        for replica in decode_replicas(&page[body..row.end]) {
+            let holder = self.holders.get(replica.holder);
+            if holder.server == server || holder.is_gone || replica.identity != identity(report) {
+                return None;
+            }
+            count = count.saturating_add(1);
+        }
+        // The length of the row must still fit in one byte.
+        if target == 0 || row.len() + MAX_NUMBER_BYTES > 0x7f {
+            return None;
+        }
+        let holder = self.holders.acquire(server, report.volume, Evidence::CurrentSession);
+        self.scratch.clear();
+        number::put(&mut self.scratch, (holder as u64) << 1);
+        let old = Health::from_byte(page[body]);
+        let new = Health::of_count(count, target);
+        page[body] = new.to_byte();
+        page[body - 1] += self.scratch.len() as u8;
+        splice(page, row.end..row.end, &self.scratch);
+        Some((old, new))
+    }
+
+    fn begin_row(&mut self, server: ServerId, report: &ReplicaReport, plain_target: u8) -> Option<Health> {
+        if plain_target == 0 {
+            return None;
+        }
+        let health = Health::of_count(1, plain_target);
+        let replica =
+            Replica { server, report: *report, required_from_report: 0, confirmed: true, is_hint: false };
+        self.set(report.chunk, &Row { health, plain_target, replicas: Replicas::from_iter([replica]) });
+        Some(health)
+    }
+
     fn replace(&mut self, chunk: ChunkId, body: &[u8]) {
         let (number, slot) = page_and_slot(chunk);
         let page = self.pages.entry(number).or_default();
         let (old, old_body) = find(page, slot);
         decode_replicas(&page[old_body..old.end]).for_each(|replica| self.holders.release(replica.holder));
         self.len = self.len + usize::from(!body.is_empty()) - usize::from(!old.is_empty());
-        if !body.is_empty() && old.end - old_body == body.len() {
-            page[old_body..old.end].copy_from_slice(body);
-            return;
-        }
-        let mut new = Vec::with_capacity(page.len() - old.len() + body.len() + 2);
-        new.extend_from_slice(&page[..old.start]);
+        self.scratch.clear();
         if !body.is_empty() {
-            new.push(slot);
-            number::put(&mut new, body.len() as u64);
-            new.extend_from_slice(body);
+            self.scratch.push(slot);
+            number::put(&mut self.scratch, body.len() as u64);
+            self.scratch.extend_from_slice(body);
         }
-        new.extend_from_slice(&page[old.end..]);
-        if new.is_empty() {
+        splice(page, old, &self.scratch);
+        if page.is_empty() {
             self.pages.remove(&number);
-        } else {
-            *page = new.into_boxed_slice();
         }
     }
 
@@ -219,7 +285,7 @@ struct EncodedReplica {
 
 /// Decodes the replicas from the body of a row.
 fn decode_replicas(row: &[u8]) -> impl Iterator<Item = EncodedReplica> {
-    let mut reader = Reader { bytes: row, at: 1 };
+    let mut reader = Reader { bytes: row, at: IDENTITY_OFFSET };
     let first = if row.is_empty() { <_>::default() } else { reader.identity() };
     core::iter::from_fn(move || {
         if reader.at >= row.len() {
@@ -271,6 +337,7 @@ mod tests {
                 },
                 required_from_report,
                 confirmed: true,
+                is_hint: false,
             },
         )
     }
@@ -305,7 +372,7 @@ mod tests {
                 for step in steps {
                     match step {
                         Step::Set(chunk, health, replicas) => {
-                            let row = Row { health, replicas: replicas.into() };
+                            let row = Row { health, plain_target: 0, replicas: replicas.into() };
                             rows.set(ChunkId(chunk), &row);
                             model.insert(chunk, row);
                         }
@@ -330,7 +397,7 @@ mod tests {
                     for (chunk, row) in &model {
                         prop_assert_eq!(&rows.get(ChunkId(*chunk)).replicas, &row.replicas);
                         if !row.replicas.is_empty() {
-                            prop_assert_eq!(rows.health(ChunkId(*chunk)), row.health);
+                            prop_assert_eq!(rows.get(ChunkId(*chunk)).health, row.health);
                         }
                     }
                 }

@@ -118,6 +118,11 @@ impl<'a> Background<'a> {
         self.0.cluster.locations.is_indexed()
     }
 
+    /// An upper bound of the number of hints that no chunkserver has confirmed.
+    pub fn hints(self) -> u64 {
+        self.0.cluster.locations.hint_count()
+    }
+
     pub fn servers(self) -> Vec<ServerView<'a>> {
         let cluster = &self.0.cluster;
         let live = cluster.servers.iter().filter(|(_, server)| server.live);

@@ -11,6 +11,8 @@ use crate::gc::GarbageCollector;
 use crate::lock_queues::LockQueues;
 use crate::repair::Repair;
 use crate::reports::ReportFetches;
+use crate::reports::hint_expiry::HintExpiry;
+use crate::reports::hint_feed::HintFeed;
 use crate::reports::lookups::Lookups;
 use crate::seal::Seals;
 use crate::snapshots::SnapshotJobs;
@@ -31,6 +33,8 @@ pub(crate) struct LeaderState {
     pub(crate) lock_queues: LockQueues,
     pub(crate) reports: ReportFetches,
     pub(crate) lookups: Lookups,
+    pub(crate) hint_feed: HintFeed,
+    pub(crate) hint_expiry: HintExpiry,
     pub(crate) repair: Repair,
     pub(crate) stripes: Stripes,
     pub(crate) assessment: Assessment,

@@ -99,6 +99,7 @@ impl Machine for Master {
         }
         if self.cx.phase != Phase::Halted && !self.raft.transfer.is_replacing_directory() {
             self.advance_raft(effects);
+            self.receive_hints(effects);
             self.cx.log.set_commit_index(
                 self.cx.catalog.applied(),
                 self.cx.catalog.rules().level >= levels::COMMIT_INDEX,
@@ -122,11 +123,7 @@ impl Machine for Master {
         let if_ready = |at: Option<Time>| if self.is_ready() { at } else { None };
         // A log that is about to be replaced does not advance.
         let log = if self.raft.transfer.is_replacing_directory() { None } else { self.cx.log.next_wake() };
-        let reindexing = if self.cluster.locations.is_indexed() {
-            None
-        } else {
-            Some(self.leader.assessment.next_chunks())
-        };
+        let reindexing = self.cluster.locations.needs_reindex().then(|| self.leader.assessment.next_chunks());
         let timers = [
             (log, "the log"),
             (self.raft.hung_disks.next_wake(), "age of disk operations"),
@@ -250,6 +247,7 @@ impl Master {
             // Move writers off this server.
             self.leader.tails.on_server_slow(self.cx.catalog.next_chunk());
         }
+        self.expire_hints(effects);
         self.cluster.update_memory_durability(&self.cx);
         self.leader.stripes.detect_layout_change(&self.cx, &self.cluster);
         self.leader.repair.observe_servers(&self.cx, &self.cluster);
@@ -275,6 +273,10 @@ impl Master {
         self.leader.short_chunks.step(&self.cx, &self.leader.seals);
         if is_trusted {
             self.run(effects, |master, out| master.leader.tails.scan_tails(&master.cx, &master.cluster, out));
+        }
+        if !self.cx.grace_is_over() && is_trusted && self.leader.repair.has_reports() {
+            reached!("repair.before_end_of_grace");
+            self.with_stripes(effects, |stripes, env| stripes.step_repairs(env));
         }
         if self.cx.grace_is_over() && is_trusted {
             // This waits until all stripes are assessed, and the steps below queue more of them.

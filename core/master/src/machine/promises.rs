@@ -28,6 +28,7 @@ pub(crate) fn promises_of(master: &Master) -> Option<MasterPromises> {
         salvage: _,
         // Volatile: rebuilt from the catalog, registrations and block reports.
         cluster: _,
+        hint_receiver: _,
         early_registrations: _,
         log_authority: _,
         leader: _,

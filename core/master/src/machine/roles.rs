@@ -5,9 +5,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::context::{Context, Phase};
+use crate::locations::Locations;
+use crate::locations::hints::HintMessage;
 use crate::log::checkpoint::Checkpoints;
 use crate::raft::actions::{Action, Actions};
 use crate::raft::{RaftNode, View};
+use crate::reports::hint_feed::HintRequest;
+use crate::reports::hint_receiver::{self, HintReceiver};
 use crate::{Master, MasterEffects, read_record};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::{Change, Command};
@@ -65,8 +69,55 @@ impl Master {
                 self.checkpoints = Checkpoints::default();
                 self.cx.catalog = Catalog::default();
                 self.cx.log.reopen(replaces);
+                self.forget_hints();
             }
+            Action::Hints(from, message) => self.on_hint_message(from, message, effects),
         }
+    }
+
+    fn on_hint_message(&mut self, from: u64, message: HintMessage, effects: &mut MasterEffects) {
+        match message {
+            // A leader that is still learning the locations would replace better hints.
+            HintMessage::Request { received } if self.is_ready() && self.leader.repair.has_reports() => {
+                let request = HintRequest { follower: from, received };
+                if let Some(batch) =
+                    self.leader.hint_feed.on_request(&self.cx, &mut self.cluster.locations, request)
+                {
+                    let message = HintMessage::Batch(batch);
+                    self.drive_raft(effects, |raft, view, out| raft.send_hints(view, from, message, out));
+                }
+            }
+            HintMessage::Batch(batch) if from == self.raft_status().leader => {
+                self.hint_receiver.on_batch(batch)
+            }
+            _ => {}
+        }
+    }
+
+    /// Stores the hints that a follower has received, and requests more.
+    pub(super) fn receive_hints(&mut self, effects: &mut MasterEffects) {
+        let is_follower =
+            self.cx.phase == Phase::Starting && self.raft.leader_term.is_none() && self.raft.runs_raft();
+        if is_follower
+            && let Some(request) = self.hint_receiver.advance(&self.cx, &mut self.cluster.locations)
+        {
+            let leader = self.raft_status().leader;
+            self.drive_raft(effects, |raft, view, out| raft.send_hints(view, leader, request, out));
+        }
+    }
+
+    /// Forgets the followers that request no hints, and the hints that no chunkserver confirms.
+    pub(super) fn expire_hints(&mut self, effects: &mut MasterEffects) {
+        self.leader.hint_feed.expire(self.cx.now, &mut self.cluster.locations);
+        for server in self.leader.hint_expiry.step(&self.cx, &mut self.cluster) {
+            self.request_report(server, effects);
+        }
+    }
+
+    /// The index of the hints depends on the catalog, so they cannot outlive it.
+    fn forget_hints(&mut self) {
+        self.cluster.locations = Locations::default();
+        self.hint_receiver = HintReceiver::default();
     }
 
     /// Recovers a record from a log that is replicated with Raft.
@@ -85,6 +136,7 @@ impl Master {
         if let Err(reason) = self.apply_restored() {
             return self.fail(reason, effects);
         }
+        self.forget_hints();
         self.raft.start_single_master(self.cx.log.last());
         self.become_serving_leader();
     }
@@ -178,7 +230,10 @@ impl Master {
     /// Applies a committed record that was proposed by another leader, or by this master in an earlier term.
     fn apply_foreign_entry(&mut self, entry: &Entry) -> Result<(), String> {
         if entry.op != 0 {
-            self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+            let applied = self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+            for event in applied.events {
+                hint_receiver::on_catalog_event(&self.cx, &mut self.cluster.locations, event);
+            }
             return Ok(());
         }
         let change = Change::Lead { term: entry.term };
@@ -204,6 +259,7 @@ impl Master {
         self.cx.phase = Phase::Starting;
         self.cx.wall.on_leadership_lost();
         self.cluster.reset();
+        self.hint_receiver = HintReceiver::after_step_down();
         self.leader = self.leader.after_step_down();
         self.clients.reset(self.cx.config.remembered_clients);
 

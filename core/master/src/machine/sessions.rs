@@ -166,7 +166,7 @@ impl Master {
                 let result = CopyResult { server, chunk: target.chunk, error };
                 let has_succeeded = self
                     .run(effects, |master, out| master.leader.repair.on_copy_done(&master.cx, result, out));
-                if has_succeeded && self.cx.grace_is_over() {
+                if has_succeeded && (self.cx.grace_is_over() || self.leader.repair.has_reports()) {
                     self.with_stripes(effects, |stripes, env| stripes.continue_repairs(env));
                 }
             }
@@ -279,6 +279,9 @@ impl Master {
                     self.close_connection(peer, effects);
                 }
                 let has_volume = |volume| registration.volumes.iter().any(|v| v.volume == volume);
+                if !registration.has_paged_reports {
+                    self.cluster.locations.discard_hints(server);
+                }
                 self.cluster.locations.new_session(server, has_volume);
                 self.restart_reporting(server);
                 self.cluster.locations.set_draining(server, self.cx.catalog.is_draining(server));
@@ -384,7 +387,7 @@ impl Master {
     }
 
     /// Has a server report again, after the master has stopped counting its replicas.
-    fn request_report(&mut self, server: ServerId, effects: &mut MasterEffects) {
+    pub(super) fn request_report(&mut self, server: ServerId, effects: &mut MasterEffects) {
         self.restart_reporting(server);
         if let Some(peer) = self.cluster.servers.peer(server) {
             effects.send(peer, ToServer::RequestReport);

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::caller::RequestKey;
+use crate::locations::hints::HintMessage;
 use cairn_core_types::consensus::Entry;
 use cairn_core_types::disk::DiskRequest;
 use cairn_core_types::error::MasterError;
@@ -37,6 +38,8 @@ pub(crate) enum Action {
     StepDown(Vec<Peer>),
     /// Recover from disk as at startup. If the flag is set, the received checkpoint replaces the log.
     RestartRecovery(bool),
+    /// Handle this master's message about replica locations.
+    Hints(u64, HintMessage),
 }
 
 /// Actions to execute in order.

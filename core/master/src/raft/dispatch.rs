@@ -8,6 +8,7 @@ use super::members::{Contact, Invitee};
 use super::messages::{Envelope, PeerMessage, Sender};
 use super::transfer::{CheckpointId, PieceId};
 use super::{RaftNode, View};
+use crate::locations::hints::HintMessage;
 use cairn_core_catalog::{Catalog, Counts, MasterEntry};
 use cairn_core_types::id::{Address, ClusterId, Peer};
 use cairn_core_types::machine::Level;
@@ -21,6 +22,13 @@ impl RaftNode {
         let contact = self.membership.contacts.get(&master).map(|contact| &contact.address);
         if let Some(address) = contact.or(seat) {
             out.send_at(address, self.wrap_in_envelope(view, master, peer_message));
+        }
+    }
+
+    /// Sends a message about hints, unless the master's release would not understand it.
+    pub(crate) fn send_hints(&self, view: View<'_>, master: u64, message: HintMessage, out: &mut Actions) {
+        if master != self.membership.me && self.level_of(master) >= Some(levels::LOCATION_HINTS) {
+            self.send_to(view, master, PeerMessage::Hints(message), out);
         }
     }
 
@@ -230,6 +238,7 @@ impl RaftNode {
             PeerMessage::CheckpointProgress(progress) => {
                 self.checkpoint_reports.record(view.now, from, progress)
             }
+            PeerMessage::Hints(message) if is_own && !is_non_member => out.push(Action::Hints(from, message)),
             PeerMessage::Electable => self.callers.disk.on_electable(view.now),
             PeerMessage::DiskHung => self.hung_disks.on_report(view.now, from),
             PeerMessage::SigningKey(key) if from == self.consensus.raft_status().leader => {

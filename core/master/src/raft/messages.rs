@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::fitness::Fitness;
 use super::peers::PeerStatus;
+pub use crate::locations::hints::ChunkHints;
+use crate::locations::hints::HintMessage;
 use cairn_core_types::access::SigningKey;
 use cairn_core_types::codec;
 use cairn_core_types::id::{Address, ClusterId};
@@ -86,10 +88,12 @@ pub(super) enum PeerMessage {
     DiskHung,
     /// The sender has a checkpoint to write. The number grows with its progress. Requires level 9.
     CheckpointProgress(u64),
+    /// Replica locations for a follower, or its request for them. Requires level 9.
+    Hints(HintMessage),
 }
 
 impl Envelope {
-    pub(super) fn write(&self) -> Bytes {
+    pub fn write(&self) -> Bytes {
         codec::encode(self).into()
     }
 
@@ -111,6 +115,12 @@ impl Envelope {
         }
     }
 
+    /// Returns the hints in the envelope, for the simulator to falsify.
+    pub fn hints_mut(&mut self) -> Option<&mut Vec<ChunkHints>> {
+        let PeerMessage::Hints(HintMessage::Batch(batch)) = &mut self.peer_message else { return None };
+        Some(&mut batch.chunks)
+    }
+
     /// Summarizes the message for traces. A Raft message is not decoded.
     pub fn brief(&self) -> String {
         match &self.peer_message {
@@ -121,6 +131,7 @@ impl Envelope {
             PeerMessage::PeerStatus(status) => {
                 format!("PeerStatus term={} log={}.{}", status.term, status.end.0, status.end.1)
             }
+            PeerMessage::Hints(HintMessage::Batch(batch)) => format!("Hints chunks={}", batch.chunks.len()),
             peer_message => format!("{peer_message:?}"),
         }
     }
@@ -159,6 +170,7 @@ mod tests {
             Just(PeerMessage::Replaced),
             Just(PeerMessage::Electable),
             Just(PeerMessage::DiskHung),
+            crate::locations::hints::any_message().prop_map(PeerMessage::Hints),
             any::<(u64, [u8; 32])>().prop_map(|(number, key)| PeerMessage::SigningKey((
                 number,
                 cairn_core_types::access::Secret(key)

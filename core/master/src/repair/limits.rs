@@ -97,6 +97,7 @@ impl Doubts {
         let max_wait = ms(grace.saturating_mul(MAX_REPORT_WAIT));
         let are_arriving = servers > 0 && stalled < ms(grace) && cx.has_led_for_less_than(max_wait);
         self.has_reports |= !are_arriving && cx.grace_is_over();
+        self.has_reports = self.has_reports || servers == 0 && cluster.has_taken_over(cx);
         self.are_many_reporting = servers >= MIN_OUTAGE_SERVERS && stalled < max_wait;
     }
 }

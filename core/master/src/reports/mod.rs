@@ -3,6 +3,9 @@
 //! A chunkserver announces each report, and the servers with announced reports take turns. See
 //! `docs/internals/block-reports.md`.
 
+pub(super) mod hint_expiry;
+pub(super) mod hint_feed;
+pub(super) mod hint_receiver;
 pub(super) mod lookups;
 pub(super) mod queue;
 
@@ -74,6 +77,7 @@ impl ReportFetches {
             |fetch: &&mut Fetch| fetch.awaits_page && fetch.report == report && fetch.next <= last;
         let Some(fetch) = self.fetches.get_mut(&server).filter(is_awaited) else { return false };
         self.in_flight.remove(server);
+        locations.confirm_hints(server, last);
         if last != END_OF_REPORT {
             fetch.next = ChunkId(last.0 + 1);
             fetch.awaits_page = false;

@@ -7,6 +7,7 @@ use super::{Stripes, health};
 use crate::cluster::Cluster;
 use crate::context::Context;
 use crate::repair::Repair;
+use cairn_core_types::id::ChunkId;
 use cairn_core_types::time::{Span, Time};
 
 /// The interval between reindexing steps after an event that affected a whole server. Other requests are
@@ -22,6 +23,7 @@ pub(crate) struct Assessment {
     next_stripe_assessment: Option<Time>,
     /// Whether the last batch has left work for the next.
     is_unfinished: bool,
+    had_hints: bool,
 }
 
 impl Assessment {
@@ -53,11 +55,16 @@ impl Assessment {
         repair: &Repair,
         stripes: &mut Stripes,
     ) {
+        let has_hints = cluster.locations.has_hints();
+        if core::mem::replace(&mut self.had_hints, has_hints) && !has_hints && cx.is_ready() {
+            // Confirming a hint queues no stripe.
+            stripes.health.rescan = (!cx.catalog.stripe_codes().is_empty()).then_some(ChunkId::MIN);
+        }
         if self.next_stripe_assessment.is_some_and(|at| cx.now < at) {
             self.next_reindex = self.next_reindex.max(self.next_stripe_assessment.unwrap_or(cx.now));
             return;
         }
-        if !cluster.locations.is_indexed() && cx.now >= self.next_reindex {
+        if cluster.locations.needs_reindex() && cx.now >= self.next_reindex {
             // A lost shard counts as missing until its stripe is assessed, so assessment must keep up.
             let has_stripes = !cx.catalog.stripe_codes().is_empty();
             let budget =
@@ -68,6 +75,6 @@ impl Assessment {
         stripes.assess_stripes(cx, cluster, repair);
         self.next_stripe_assessment =
             stripes.should_assess_stripes(cx, cluster).then(|| cx.now + REINDEX_INTERVAL);
-        self.is_unfinished = !cluster.locations.is_indexed() || self.next_stripe_assessment.is_some();
+        self.is_unfinished = cluster.locations.needs_reindex() || self.next_stripe_assessment.is_some();
     }
 }

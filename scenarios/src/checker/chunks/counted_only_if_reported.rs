@@ -2,13 +2,15 @@
 //! reports from current sessions (invariant 35).
 //!
 //! The checker independently rebuilds what the master may know, from the messages alone: each server's latest
-//! report on each of its replicas.
+//! report on each of its replicas. A server that confirms a range by its digest has reported what it held there
+//! at that moment. A hint is no report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::{Arc, Mutex};
 
-use cairn_core::id::{ChunkId, Peer, ServerId, VolumeId};
+use cairn_core::chunkserver::{Chunkserver, ReplicaView};
+use cairn_core::id::{ChunkId, Peer, ServerId, SessionId, VolumeId};
 use cairn_core::master::Master;
 use cairn_core::message::{
     DropReason, FromServer, Message, ReplicaReport, ReplicaState, SealedChunk, ToServer,
@@ -50,6 +52,36 @@ struct ServerReports {
     covered_up_to: Option<ChunkId>,
     /// Replicas that the server was told to drop. Its reports on them are ignored until it responds.
     being_dropped: BTreeSet<ChunkId>,
+    session: SessionId,
+    /// The first chunk of the latest page request.
+    requested_from: ChunkId,
+}
+
+/// What chunkservers held when they sent the pages of their first reports, which can confirm hints.
+#[derive(Debug, Default)]
+struct Holdings {
+    sessions: BTreeMap<String, SessionId>,
+    /// By the session and the last chunk of the page.
+    at_page: BTreeMap<(SessionId, ChunkId), Vec<ReplicaReport>>,
+}
+
+impl Holdings {
+    fn on_page_sent(&mut self, cluster: &Cluster, server: &str, last: ChunkId) {
+        let report = |ReplicaView { chunk, volume, version, ready, crc, state, .. }| ReplicaReport {
+            chunk,
+            volume,
+            version,
+            length: ready,
+            crc,
+            state,
+        };
+        let held = cluster.world.inspect(server, |machine: &Chunkserver| {
+            machine.replicas().take_while(|replica| replica.chunk <= last).map(report).collect()
+        });
+        if let Some((session, held)) = self.sessions.get(server).zip(held) {
+            self.at_page.insert((*session, last), held);
+        }
+    }
 }
 
 impl ServerReports {
@@ -136,10 +168,12 @@ struct State {
     reported: BTreeMap<ServerId, ServerReports>,
     /// Chunks with new reports since the master was last inspected.
     touched: BTreeSet<ChunkId>,
+    /// Whether any chunk may have changed, because hints may have begun to count.
+    are_all_touched: bool,
 }
 
 impl State {
-    fn on_report(&mut self, server: ServerId, message: &FromServer) {
+    fn on_report(&mut self, server: ServerId, message: &FromServer, holdings: &mut Holdings) {
         let reported = self.reported.entry(server).or_default();
         match message {
             FromServer::BlockReport { report, replicas, last } => {
@@ -149,6 +183,15 @@ impl State {
             }
             FromServer::ReportPage { report, first, last, replicas } => {
                 reported.report = *report;
+                if *report == 1
+                    && let Some(held) = holdings.at_page.remove(&(reported.session, *last))
+                {
+                    let matched = reported.requested_from..first.unwrap_or(ChunkId::MAX);
+                    for replica in held.into_iter().filter(|replica| matched.contains(&replica.chunk)) {
+                        reported.record(replica, 0);
+                    }
+                    self.are_all_touched = true;
+                }
                 if let Some(first) = first {
                     self.touched.extend(reported.report_range(*first..=*last, replicas));
                 }
@@ -198,6 +241,9 @@ impl State {
         order: &ToServer,
     ) -> Option<(&'static str, String)> {
         let server = self.registered.server_at(to)?;
+        if let ToServer::RequestPage { first, .. } = order {
+            self.reported.entry(server).or_default().requested_from = *first;
+        }
         let ToServer::Drop { chunk, volume, reason, .. } = order else { return None };
         let violation = match reason {
             DropReason::Stale | DropReason::Excess => {
@@ -269,9 +315,14 @@ impl State {
 /// Tracks the servers' reports and compares them with the master's state.
 pub fn watch(cluster: &Cluster, violations: &Violations) {
     let masters: Arc<Mutex<PerNode<State>>> = Arc::default();
+    let holdings: Arc<Mutex<Holdings>> = Arc::default();
     let masters_handle = masters.clone();
+    let holdings_handle = holdings.clone();
     cluster.world.observe_arrivals(move |to, process, peer, message| {
         if !is_master(to) {
+            if let Message::ToServer(ToServer::Registered { session, .. }) = message {
+                lock(&holdings_handle).sessions.insert(to.into(), *session);
+            }
             return;
         }
         let mut masters = lock(&masters_handle);
@@ -280,7 +331,7 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             *state = State { registered: std::mem::take(&mut state.registered), ..State::default() };
         }
         if let Some((server, report)) = state.registered.on_arrival(peer, message) {
-            state.on_report(server, report);
+            state.on_report(server, report, &mut lock(&holdings_handle));
         }
     });
     let masters_handle = masters.clone();
@@ -288,13 +339,21 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
     let violations_handle = violations.clone();
     cluster.world.observe_sends(move |_, from, _, to, message| {
         if !is_master(from) {
+            if let Message::FromServer(FromServer::ReportPage { report: 1, last, .. }) = message {
+                lock(&holdings).on_page_sent(&cluster_handle, from, *last);
+            }
             return;
         }
         let mut masters = lock(&masters_handle);
         let state = masters.of(from);
-        if let Some(server) = state.registered.on_send(to, message) {
+        if let Some(server) = state.registered.on_send(to, message)
+            && let Message::ToServer(ToServer::Registered { session, .. }) = message
+        {
             let volumes = &state.registered.sessions[&server].volumes;
-            state.reported.entry(server).or_default().begin_session(volumes);
+            let reported = state.reported.entry(server).or_default();
+            reported.begin_session(volumes);
+            reported.session = *session;
+            state.are_all_touched = true;
         } else if let Message::ToServer(order) = message
             && let Some((checker, text)) = state.on_order(&cluster_handle, from, to, order)
         {
@@ -309,6 +368,9 @@ pub fn watch(cluster: &Cluster, violations: &Violations) {
             // If it becomes the leader again, it must not rely on earlier reports.
             state.registered.sessions.clear();
             state.reported.clear();
+        }
+        if std::mem::take(&mut state.are_all_touched) && master.catalog().was_ever_replicated() {
+            state.touched.extend(master.catalog().chunks_after(None).map(|(chunk, _)| chunk));
         }
         for chunk in std::mem::take(&mut state.touched) {
             if let Some(text) = compare(state, master, chunk) {

@@ -61,6 +61,8 @@ pub(super) struct Orders {
     /// The applied log index before the current input, and whether the index of chunks was up to date.
     applied: u64,
     was_indexed: bool,
+    /// Whether all chunkservers have reported to the leader of a Raft group, which may then repair at once.
+    has_known_all: bool,
     /// Open chunks that this leader has fenced.
     sealing: BTreeSet<ChunkId>,
     sealed_at: BTreeMap<ChunkId, Time>,
@@ -100,11 +102,18 @@ impl Orders {
             chunks: has_applied || !was_indexed || !self.was_indexed,
             servers: sent.iter().any(|order| matches!(order, Order::Register)),
         };
+        if now < grace_ends && !self.has_known_all && catalog.voters() > 1 {
+            let servers = leader.servers();
+            let has_reported = |id| servers.iter().any(|server| server.id == id && server.has_reported);
+            self.has_known_all = catalog.places().all(|(id, _)| has_reported(id));
+        }
         for order in sent {
             match order {
                 Order::Register => self.surplus_drops.clear(),
                 Order::Fence(chunk) => self.sealing.extend(is_open(*chunk).then_some(*chunk)),
-                Order::Copy(chunk, _) | Order::Parity(chunk) | Order::Drop(chunk, _) if now < grace_ends => {
+                Order::Copy(chunk, _) | Order::Parity(chunk) | Order::Drop(chunk, _)
+                    if now < grace_ends && !(self.has_known_all && matches!(order, Order::Copy(..))) =>
+                {
                     let early = grace_ends.since(now).as_ms();
                     return Err(format!(
                         "work on {chunk} was ordered {early} ms before `startup_grace_ms` ended"

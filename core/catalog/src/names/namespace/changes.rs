@@ -153,6 +153,37 @@ impl Namespace {
         });
     }
 
+    /// Adds one node for each item to the directory of `model`, and updates the ancestors only once. Each node
+    /// must have the weight of `model`, and a free name of the same length.
+    pub(crate) fn add_siblings<T>(
+        &mut self,
+        model: FileId,
+        items: impl Iterator<Item = T>,
+        mut make_node: impl FnMut(FileId, T) -> Node,
+    ) {
+        let model_node = self.existing_node(model);
+        let weight = self.weight_of(model, &model_node);
+        let mut count = 0;
+        let mut row = Vec::new();
+        for item in items {
+            let id = self.reserve(1);
+            let node = make_node(id, item);
+            row.clear();
+            put(&mut row, id.0);
+            count += u64::from(self.entries.insert(&entry_key(node.parent, &node.name), &row));
+            self.put(id, &node);
+        }
+        let mut parent = self.existing_node(model_node.parent);
+        if let Kind::Directory(directory) = &mut parent.kind {
+            directory.entries += count;
+        }
+        self.update_ancestors(model_node.parent, parent, |_, directory| {
+            directory.below.files += count * weight.files;
+            directory.below.bytes += count * weight.bytes;
+            directory.below.length += count * weight.length;
+        });
+    }
+
     /// Detaches a node and its subtree from its directory.
     pub(crate) fn detach(&mut self, id: FileId, at: UnixMs) {
         let mut node = self.existing_node(id);

@@ -154,7 +154,7 @@ fn repeated_report_needs_action_only_for_unknown_chunks_and_bad_replicas() {
         );
         outcome.to_examine.iter().map(|replica| replica.chunk.0).collect::<Vec<_>>()
     });
-    assert_eq!(to_examine, [&[1, 2, 3][..], &[2, 3]]);
+    assert_eq!(to_examine, [[2, 3], [2, 3]]);
 }
 
 #[test]

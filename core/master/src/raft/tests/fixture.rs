@@ -181,6 +181,7 @@ impl Fixture {
                 self.envelopes.push(envelope);
                 text
             }
+            Action::Hints(from, _) => format!("hints from {from}"),
             Action::Send(peer, _) => format!("send to {peer}"),
             Action::Disk(op, request) => {
                 self.operations.push_back(op);

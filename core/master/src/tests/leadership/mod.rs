@@ -3,6 +3,7 @@
 mod clock;
 mod consensus;
 mod follower;
+mod hints;
 mod histories;
 mod lifecycle;
 mod reachability;

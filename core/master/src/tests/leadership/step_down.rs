@@ -15,7 +15,7 @@ fn used_components(master: &Master) -> Vec<&'static str> {
     }
     let components = [
         ("servers", is_used(&master.cluster.servers)),
-        ("locations", is_used(&master.cluster.locations)),
+        ("locations", (1..=5).any(|server| master.cluster.locations.held_by(ServerId(server)) > 0)),
         ("restore", master.is_restore_finished()),
         ("seals", is_used(&master.leader.seals)),
         ("tails", is_used(&master.leader.tails)),

@@ -1,7 +1,7 @@
 //! Sessions of chunkservers, and what the master knows about them.
 
 mod liveness;
-mod paged_reports;
+pub(super) mod paged_reports;
 mod queries;
 mod queue;
 mod registration;

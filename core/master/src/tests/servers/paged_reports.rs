@@ -9,7 +9,7 @@ use cairn_core_types::limits::REPLICAS_PER_REPORT_PAGE;
 use cairn_core_types::machine::Machine;
 
 /// Returns a restarted master that has `files` chunks, and no reports yet from its `servers` chunkservers.
-fn after_restart(files: usize, servers: u64) -> (Rig, Vec<SealedChunk>) {
+pub(crate) fn after_restart(files: usize, servers: u64) -> (Rig, Vec<SealedChunk>) {
     let mut rig = Rig::with_servers(3);
     let chunks = (0..files).map(|n| file(&mut rig, &format!("/{n}"))).collect();
     rig.restart();
@@ -19,12 +19,12 @@ fn after_restart(files: usize, servers: u64) -> (Rig, Vec<SealedChunk>) {
     (rig, chunks)
 }
 
-fn sealed_on(server: u64, chunks: &[SealedChunk]) -> Vec<ReplicaReport> {
+pub(crate) fn sealed_on(server: u64, chunks: &[SealedChunk]) -> Vec<ReplicaReport> {
     chunks.iter().map(|sealed| replica(server, *sealed, ReplicaState::Sealed)).collect()
 }
 
 /// Takes a server's orders, and returns its response to the page request among them.
-fn next_page(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> Option<FromServer> {
+pub(crate) fn next_page(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> Option<FromServer> {
     let held_in = |ids: RangeInclusive<ChunkId>| held.iter().copied().filter(move |r| ids.contains(&r.chunk));
     rig.orders(server).into_iter().find_map(|order| match order {
         ToServer::RequestPage { report, first, ranges } => {
@@ -35,7 +35,7 @@ fn next_page(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> Option<FromS
 }
 
 /// Runs one report of a server that has the replicas `held`. Returns how many of them it had to list.
-fn report(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> usize {
+pub(crate) fn report(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> usize {
     rig.message(conn(server), FromServer::ReportReady);
     let mut listed = 0;
     while let Some(page) = next_page(rig, server, held) {
@@ -48,7 +48,7 @@ fn report(rig: &mut Rig, server: u64, held: &[ReplicaReport]) -> usize {
     listed
 }
 
-fn has_reported(rig: &Rig, server: u64) -> bool {
+pub(crate) fn has_reported(rig: &Rig, server: u64) -> bool {
     rig.master.cluster.locations.has_reported_all(ServerId(server))
 }
 
