@@ -18,6 +18,7 @@ use crate::command::{Change, Command};
 use crate::drain::DrainState;
 use crate::files::streams::Lease;
 use crate::reclaim::Disposal;
+use crate::restores::restore_pending;
 use crate::snapshots::TakenBy;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
@@ -62,6 +63,9 @@ impl Catalog {
                 events: Vec::from([Event::RecallNeeded(holders)]),
             };
         }
+        if let Err(error) = self.check_change_against_restore(&command.change) {
+            return Applied { reply: Err(error), events: Vec::new() };
+        }
         let mut events = Vec::new();
         self.namespace.clock.client = command.client_time;
         self.namespace.clock.has_posix_ctime = self.rules.level >= levels::PRECISE_TIMES;
@@ -71,6 +75,11 @@ impl Catalog {
             self.revoked.forbid_replay(&conflicts, &mut self.namespace);
         }
         self.sample_chunk_age(command.at);
+        if matches!(command.change, Change::RestoreSnapshot { .. }) && self.restore.is_planning() {
+            // The client retries until the last step has stored the outcome.
+            self.restore.set_origin(command.origin);
+            return Applied { reply: Err(restore_pending()), events };
+        }
         if let Some((client, request)) = command.origin {
             self.dedup.remember(client, request, reply.clone(), self.applied);
             self.dedup.evicted.iter_mut().for_each(|evicted| evicted.rotate_if_full(command.at));
@@ -209,6 +218,8 @@ impl Catalog {
             Plan::ScheduledSnapshot(id, name, period) => self.commit_scheduled(id, &name, period, at),
             Plan::RenameSnapshot(number, name) => self.commit_rename_snapshot(number, name),
             Plan::RestoreSnapshot(plan) => self.commit_restore_snapshot(plan, at, events),
+            Plan::BeginRestore(plan) => self.commit_begin_restore(plan, at),
+            Plan::ContinueRestore(entries) => self.commit_continue_restore(entries, at, events),
             Plan::DeleteWithSnapshots(plan, numbers) => {
                 numbers.into_iter().for_each(|number| self.commit_drop_snapshot(number));
                 return MasterReply::Trashed(self.commit_discard(&plan, at));

@@ -26,8 +26,7 @@ use cairn_core_types::time::{UnixMs, UnixNs};
 
 /// The maximum number of nodes visited to measure the longest path in a tree.
 pub(super) const MAX_PATH_SCAN_NODES: usize = 100_000;
-/// The maximum number of nodes whose change time one restore sets, since the master does nothing else
-/// meanwhile.
+/// Before [`levels::LARGE_RESTORES`], a restore sets the change time of at most this many nodes.
 const MAX_TOUCHED_NODES: usize = 200_000;
 
 const SETGID_BIT: u16 = 0o2000;
@@ -511,7 +510,10 @@ impl Catalog {
 
     /// Sets the change time of a restored node and of those below it. Lifecycle rules and incremental backups
     /// would otherwise take them for old.
-    pub(super) fn touch_restored(&mut self, top: FileId, at: UnixMs) {
+    fn touch_restored(&mut self, top: FileId, at: UnixMs) {
+        if self.rules.level >= levels::LARGE_RESTORES {
+            return self.touch_tree(top, at);
+        }
         if self.rules.level < levels::DURABILITY {
             return;
         }

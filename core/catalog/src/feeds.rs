@@ -2,7 +2,7 @@
 //! every master has the same ones, and a reader costs the master no state. [`events`] derives them from
 //! changes.
 
-mod events;
+pub(crate) mod events;
 
 use alloc::collections::BTreeMap;
 use alloc::format;

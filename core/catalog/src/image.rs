@@ -27,6 +27,7 @@ use super::names::trash::Trash;
 use super::principals::Principals;
 use super::quotas::Quotas;
 use super::record::Record;
+use super::restores::LargeRestore;
 use super::servers::ServerLocations;
 use super::snapshots::{Generations, Ledger, Snapshots};
 use super::standbys::{Origins, Standbys};
@@ -54,7 +55,8 @@ use cairn_core_types::time::UnixMs;
 ///   from level 8.
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are
 ///   any.
-/// - 12: [`Lifecycles`], the [`Origins`] of standbys, and the [`Leases`] of streams.
+/// - 12: [`Lifecycles`], the [`Origins`] of standbys, the [`Leases`] of streams, and the
+///   [`LargeRestore`].
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -130,16 +132,17 @@ impl Catalog {
             let cursors: Vec<FileId> = self.snapshots.recount_cursors().collect();
             record.value(&(self.namespace.lengths.cursor, cursors, &self.quotas, &self.allowances));
         }
-        let Record { bytes: mut rest, tables } = record;
         if self.image_version() >= 10 {
-            rest.extend(codec::encode(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions)));
+            record.value(&(&self.unconfirmed, &self.dedup.evicted, self.early_deletions));
         }
         if self.image_version() >= 11 {
-            rest.extend(codec::encode(&(&self.feeds, &self.standbys)));
+            record.value(&(&self.feeds, &self.standbys));
         }
         if self.image_version() >= 12 {
-            rest.extend(codec::encode(&(&self.lifecycles, &self.origins, &self.leases)));
+            record.value(&(&self.lifecycles, &self.origins, &self.leases));
+            self.restore.write(&mut record);
         }
+        let Record { bytes: rest, tables } = record;
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
         let floors = &self.classes.floors.0;
         let stored = &self.classes.stored;
@@ -232,6 +235,7 @@ impl Catalog {
         let mut early_deletions = EarlyDeletions::default();
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
         let (mut lifecycles, mut origins, mut leases) = <(Lifecycles, Origins, Leases)>::default();
+        let mut restore = LargeRestore::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -296,6 +300,7 @@ impl Catalog {
                         lifecycles,
                         origins,
                         leases,
+                        restore,
                     ) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
@@ -393,6 +398,7 @@ impl Catalog {
             standbys,
             origins,
             lifecycles,
+            restore,
             memory_only,
             range_tokens,
             newly_accepted: false,

@@ -42,10 +42,13 @@ mod read;
 mod read_plan;
 mod reclaim;
 mod record;
+mod restores;
 mod servers;
 mod shared_map;
+mod shared_queue;
 mod snapshots;
 mod standbys;
+mod subtree_walk;
 mod times;
 pub mod tree;
 mod unnamed;
@@ -232,6 +235,7 @@ pub struct Catalog {
     standbys: standbys::Standbys,
     origins: standbys::Origins,
     lifecycles: lifecycles::Lifecycles,
+    restore: restores::LargeRestore,
     /// All chunkservers store data only in memory.
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
@@ -373,6 +377,9 @@ impl Catalog {
         }
         if !self.lifecycles.is_empty() {
             self.lifecycles.hash(&mut hasher);
+        }
+        if self.is_restoring() {
+            self.restore.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -46,6 +46,7 @@ impl Catalog {
             standbys,
             origins,
             lifecycles,
+            restore,
             memory_only,
             unconfirmed,
             early_deletions,
@@ -86,6 +87,7 @@ impl Catalog {
             ("standbys", digest_of(standbys)),
             ("origins", digest_of(origins)),
             ("lifecycles", digest_of(lifecycles)),
+            ("restore", digest_of(restore)),
             ("memory_only", digest_of(memory_only)),
         ]);
         // Checkpoints of earlier feature levels have no room for these.

@@ -83,12 +83,12 @@ pub(crate) enum StandbyPlan<'a> {
         directory: FileId,
         base: Option<&'a str>,
         next: &'a str,
-        rollback: Option<SnapshotRestore<'a>>,
+        rollback: Option<Box<SnapshotRestore>>,
         is_diverged: bool,
     },
     Mark(FileId, &'a MirrorProgress),
     Commit(FileId),
-    Promote(FileId, Option<SnapshotRestore<'a>>),
+    Promote(FileId, Option<Box<SnapshotRestore>>),
 }
 
 impl StandbyPlan<'_> {

@@ -107,7 +107,10 @@ pub(crate) enum Plan<'a> {
     SetTargets(&'a [FileId], &'a [TargetChange]),
     ScheduledSnapshot(FileId, String, Period),
     RenameSnapshot(u16, &'a str),
-    RestoreSnapshot(SnapshotRestore<'a>),
+    RestoreSnapshot(Box<SnapshotRestore>),
+    /// A restore that is too large for one record, with what is planned so far.
+    BeginRestore(Box<SnapshotRestore>),
+    ContinueRestore(u32),
     DeleteWithSnapshots(changes::Discard<'a>, Vec<u16>),
     TemporarySnapshot(FileId, TemporarySnapshotArgs<'a>),
     LowerTargets(&'a [TargetChange], u64),

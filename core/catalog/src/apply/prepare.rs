@@ -73,6 +73,7 @@ impl Catalog {
             &Change::CountEarlyDeletion { trash_entries, snapshots } => {
                 Ok(Plan::CountEarlyDeletion { trash_entries, snapshots })
             }
+            Change::ContinueRestore { entries } => Ok(Plan::ContinueRestore(*entries)),
             Change::Recount { nodes } => Ok(Plan::Recount(*nodes)),
             Change::SetQuota { identity, path, limits, merge } => {
                 self.prepare_set_quota(identity, path, *limits, *merge)

@@ -1099,4 +1099,9 @@ changes! {
         ],
         touches: files.iter().map(|path| Touch::Path(path)),
     }
+    /// Advances the large restore, if there is one.
+    118 = ContinueRestore {
+        /// About how many entries this record examines or changes.
+        entries: u32,
+    } => { level: LARGE_RESTORES, user: None, paths: ["", ""], limits: [], touches: [] }
 }

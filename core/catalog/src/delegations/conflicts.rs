@@ -48,13 +48,7 @@ impl ConflictCheck<'_> {
 
     /// Like `path`, but also follows symbolic links at the end of the path.
     fn path_following_links(&mut self, path: &str) {
-        let Catalog { namespace, .. } = self.catalog;
-        let target = |path: &String| {
-            namespace.node(namespace.link_target(self.catalog.node_at(path)?))?.symlink_target(path)
-        };
-        let link_chain: Vec<String> =
-            core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect();
-        link_chain.iter().for_each(|path| self.path(path));
+        self.catalog.link_chain(path).iter().for_each(|path| self.path(path));
     }
 
     fn tree(&mut self, id: FileId) {
@@ -227,6 +221,14 @@ impl Catalog {
             }
         }
         Deepest { node: current, is_last_component: true }
+    }
+
+    /// Returns `path`, and the targets of the symbolic links at its end.
+    pub(crate) fn link_chain(&self, path: &str) -> Vec<String> {
+        let namespace = &self.namespace;
+        let target =
+            |path: &String| namespace.node(namespace.link_target(self.node_at(path)?))?.symlink_target(path);
+        core::iter::successors(Some(path.into()), target).take(MAX_LINKS + 1).collect()
     }
 
     /// Resolves `path`, ignoring permissions.

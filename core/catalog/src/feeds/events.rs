@@ -33,8 +33,10 @@ impl Catalog {
             _ if self.feeds.is_empty() => Recording::Nothing,
             // Each step is a change of its own.
             Plan::Steps(_) => Recording::Nothing,
+            // The last step of a large restore reports all of it.
+            Plan::ContinueRestore(_) => Recording::Nothing,
             Plan::Exchange(renames) => Recording::Rescan(renames.iter().map(|rename| rename.node).collect()),
-            Plan::RestoreSnapshot(restore) => Recording::Rescan(Vec::from([restore.top])),
+            Plan::RestoreSnapshot(restore) => Recording::Rescan(Vec::from([restore.top()])),
             Plan::Standby(plan) if !plan.creates_directory() => {
                 Recording::Rescan(Vec::from_iter(plan.republished()))
             }

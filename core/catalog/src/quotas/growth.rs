@@ -9,6 +9,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
 use crate::apply::Plan;
 use crate::changes::Rename;
@@ -16,6 +17,7 @@ use crate::command::Change;
 use crate::names::namespace::{EntrySlot, Mark, ROOT};
 use crate::names::node::{Node, Weight};
 use crate::names::path::Path;
+use crate::snapshots::SnapshotRestore;
 use crate::standbys::StandbyPlan;
 use crate::{Catalog, Owner, Upload, as_root};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
@@ -54,6 +56,20 @@ impl Delta {
     }
 }
 
+/// A sum of file lengths and of names.
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+pub(crate) struct Amount {
+    bytes: i128,
+    inodes: i128,
+}
+
+impl Amount {
+    pub(crate) fn add(&mut self, bytes: u64, inodes: u64) {
+        self.bytes += i128::from(bytes);
+        self.inodes += i128::from(inodes);
+    }
+}
+
 /// What a change adds to the entries of each directory, and removes from them.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
@@ -74,6 +90,13 @@ impl Growth {
 
     pub(crate) fn add(&mut self, directory: FileId, bytes: u64, inodes: u64) {
         self.apply(directory, Delta { bytes: bytes.into(), inodes: inodes.into(), appendable: 0 });
+    }
+
+    pub(crate) fn replace(&mut self, directory: FileId, old: Amount, new: Amount) {
+        self.apply(
+            directory,
+            Delta { bytes: new.bytes - old.bytes, inodes: new.inodes - old.inodes, appendable: 0 },
+        );
     }
 
     /// Removes an entry with its subtree from its directory.
@@ -165,13 +188,22 @@ impl Catalog {
             | Plan::TemporarySnapshot(directory, ..) => {
                 return self.check_snapshot_quota(identity, *directory);
             }
-            Plan::RestoreSnapshot(plan) => {
-                self.check_snapshot_quota(identity, plan.top)?;
-                growth = plan.growth(self);
-            }
+            Plan::RestoreSnapshot(plan) => return self.check_restore_quotas(identity, plan),
             _ => return Ok(()),
         }
         self.check_growth(identity, growth)
+    }
+
+    pub(crate) fn check_restore_quotas(
+        &self,
+        identity: &Identity,
+        restore: &SnapshotRestore,
+    ) -> Result<(), MasterError> {
+        if !self.namespace.is_counted() {
+            return Ok(());
+        }
+        self.check_snapshot_quota(identity, restore.top())?;
+        self.check_growth(identity, restore.growth())
     }
 
     /// Checks that a file of `length` bytes fits at `to`.

@@ -111,7 +111,7 @@ impl<'a> ResolvedNode<'a> {
         self.compare(other, Evidence::Checksums)
     }
 
-    fn extents(&self, file: &File) -> impl Iterator<Item = Extent> + use<'a> {
+    pub(super) fn extents(&self, file: &File) -> impl Iterator<Item = Extent> + use<'a> {
         self.namespace.extents.from(self.id, file, 0).map(|(.., extent)| extent)
     }
 

@@ -1,50 +1,56 @@
-//! Restores a directory to a snapshot, in place and in one log record.
+//! Restores a directory to a snapshot, in place. A small restore takes one log record, and a
+//! [large one](crate::restores) runs the same code in steps.
 //!
 //! Only entries that differ are touched. Those that the snapshot lacks go to the trash, and missing or
 //! changed ones are recreated from the snapshot's chunks. The effect equals a delete followed by a copy, so a
 //! concurrent garbage collection or compaction needs no special case.
 
-use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
+mod planning;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 
-use super::compare::{ChangedNodeScan, ResolvedNode};
+use self::planning::{Planner, Planning};
+use super::compare::ResolvedNode;
 use crate::apply::Plan;
-use crate::changes::{Discard, MAX_PATH_SCAN_NODES};
+use crate::changes::Discard;
 use crate::files::file::File;
-use crate::names::namespace::{Attributes, EntrySlot, NOWHERE, Namespace};
+use crate::names::namespace::{Attributes, EntrySlot, Namespace};
 use crate::names::node::{Directory, Kind, Node};
-use crate::names::permission::{self, EXECUTE};
-use crate::quotas::growth::Growth;
+use crate::quotas::growth::{Amount, Growth};
+use crate::record::Record;
+use crate::restores::ENTRIES_AT_ONCE;
+use crate::shared_map::SharedMap;
+use crate::shared_queue::SharedQueue;
 use crate::snapshots::TakenBy;
+use crate::subtree_walk::SubtreeWalk;
 use crate::tree::number::key;
 use crate::{Catalog, Event};
-use cairn_core_types::config::MAX_PATH_BYTES;
-use cairn_core_types::error::{Denial, MasterError};
+use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixMs;
 
-/// The maximum number of names that one record creates or deletes, since the master does nothing else
-/// meanwhile.
-const MAX_RESTORED_NAMES: u64 = 1_200_000;
-
 /// A directory of the snapshot, and the live directory at the same path.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 struct DirectoryPair {
     snapshot: FileId,
     live: FileId,
 }
 
-/// A set of directory entries, as directory and name.
-type EntrySet = BTreeSet<(FileId, Arc<str>)>;
-
-/// Which entries a restore must visit, and which directories it must not replace.
-struct Scope {
-    differing: EntrySet,
-    pinned: BTreeSet<FileId>,
+/// An entry of the snapshot to recreate, with its subtree.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+struct Recreation {
+    original: FileId,
+    parent: FileId,
+    name: Arc<str>,
+    /// The node that it replaces.
+    existing: Option<FileId>,
 }
 
 pub(crate) struct RestoreArgs<'a> {
@@ -54,335 +60,245 @@ pub(crate) struct RestoreArgs<'a> {
     pub(crate) undelete_ms: u64,
 }
 
-/// The plan of a restore.
-pub(crate) struct SnapshotRestore<'a> {
-    identity: &'a Identity,
-    pub(crate) top: FileId,
-    path: &'a str,
-    frozen: Arc<Namespace>,
-    /// The name of a snapshot of the state before the restore.
-    keep_as: Option<&'a str>,
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+struct Request {
+    identity: Identity,
+    top: FileId,
+    path: String,
+    snapshot: u16,
+    /// The name of a snapshot of the state before the restore, until that is taken.
+    keep_as: Option<String>,
     undelete_ms: u64,
-    discards: Vec<(FileId, String)>,
-    /// Entries of the snapshot to recreate, with their subtrees.
-    recreations: Vec<(FileId, EntrySlot)>,
-    /// Directories whose attributes are restored.
-    resets: Vec<DirectoryPair>,
-    /// The number of names that are created or deleted.
-    entry_count: u64,
 }
 
-impl SnapshotRestore<'_> {
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
+struct Usage {
+    added: Amount,
+    removed: Amount,
+}
+
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+struct Totals {
+    /// The number of names that are created or deleted.
+    entry_count: u64,
+    /// What changes at and below each directory that matters to quotas.
+    usage: BTreeMap<FileId, Usage>,
+}
+
+/// A restore: first its plan, and then the work that is left.
+#[derive(Clone, Debug, Default, Hash, Deserialize)]
+pub(crate) struct SnapshotRestore {
+    request: Request,
+    totals: Totals,
+    /// The snapshot's directories whose entries are being recreated, each with its recreation.
+    recreating: SubtreeWalk<FileId>,
+    planning: Planning,
+    discards: SharedQueue<(FileId, String)>,
+    recreations: SharedQueue<Recreation>,
+    /// Directories whose attributes are restored.
+    resets: SharedQueue<DirectoryPair>,
+    /// Maps each hard-linked file of the snapshot to its recreation.
+    linked: SharedMap<FileId, FileId>,
+}
+
+impl SnapshotRestore {
+    pub(crate) fn write(&self, record: &mut Record) {
+        let SnapshotRestore { request, totals, recreating, planning, discards, recreations, resets, linked } =
+            self;
+        record.value(&(request, totals, recreating));
+        planning.write(record);
+        discards.write(record);
+        recreations.write(record);
+        resets.write(record);
+        record.table(linked);
+    }
+
+    pub(crate) fn top(&self) -> FileId {
+        self.request.top
+    }
+
     /// Whether the directory already equals the snapshot.
     pub(crate) fn is_empty(&self) -> bool {
-        self.entry_count == 0 && self.resets.is_empty()
+        self.totals.entry_count == 0 && self.resets.len() == 0
     }
 
     /// Returns what the restore creates and discards.
-    pub(crate) fn growth(&self, catalog: &Catalog) -> Growth {
+    pub(crate) fn growth(&self) -> Growth {
         let mut growth = Growth::default();
-        self.discards.iter().for_each(|(entry, _)| growth.remove(catalog, *entry));
-        for (original, slot) in &self.recreations {
-            let weight = self.frozen.existing_node(*original).weight();
-            growth.add(slot.parent, self.frozen.total_length(*original), weight.files + weight.directories);
+        for (directory, usage) in &self.totals.usage {
+            growth.replace(*directory, usage.removed, usage.added);
         }
         growth
     }
 
-    /// Fails unless `is_own`. The error names nothing below the directory, because the caller may not be
-    /// allowed to see it.
-    fn require(&self, is_own: bool) -> Result<(), MasterError> {
-        if is_own { Ok(()) } else { Err(MasterError::denied(self.path, Denial::RestoreForeignFiles)) }
+    /// Examines about `budget` further entries. Returns whether the plan is complete.
+    pub(crate) fn plan(&mut self, catalog: &Catalog, budget: usize) -> Result<bool, MasterError> {
+        let frozen = catalog.frozen_namespace(self.request.snapshot)?;
+        Planner { catalog, frozen: &frozen, restore: self, budget }.run()
     }
 
-    /// Plans to recreate the snapshot's entry `original` in the directory whose path is `above`.
-    fn plan_recreation(
-        &mut self,
-        original: FileId,
-        slot: EntrySlot,
-        parent_path: &str,
-    ) -> Result<(), MasterError> {
-        let limit = MAX_PATH_BYTES.saturating_sub(parent_path.len()) as u32;
-        if self.frozen.longest_path(original, limit, MAX_PATH_SCAN_NODES) > limit {
-            return Err(MasterError::InvalidArgument(format!(
-                "paths below {} would exceed {MAX_PATH_BYTES} bytes; move it to a shorter path first",
-                self.path
-            )));
-        }
-        let weight = self.frozen.existing_node(original).weight();
-        self.entry_count += weight.files + weight.directories;
-        let mut pending = Vec::from_iter((!permission::is_root(self.identity)).then_some(original));
-        while let Some(entry) = pending.pop() {
-            let resolved = ResolvedNode::of_entry(&self.frozen, entry);
-            self.require(self.frozen.owns(self.identity, &resolved.node))?;
-            if resolved.is_directory() {
-                pending.extend(self.frozen.named_entries(entry, "").map(|(_, child)| child));
+    /// Repeats the checks whose result can change while a large restore is planned.
+    pub(crate) fn check_limits(&self, catalog: &Catalog) -> Result<(), MasterError> {
+        let Request { identity, path, keep_as, .. } = &self.request;
+        keep_as.iter().try_for_each(|name| catalog.check_new_snapshot(identity, path, name).map(drop))?;
+        catalog.check_restore_quotas(identity, self)
+    }
+
+    /// Entries are created in name order, because a listing is fastest if the ids are in that order.
+    fn next_recreation(&mut self, frozen: &Namespace) -> Option<Recreation> {
+        match self.recreating.next(frozen) {
+            Some((name, original, parent)) => {
+                Some(Recreation { original, parent, name: name.into(), existing: None })
             }
+            None => self.recreations.pop_front(),
         }
-        self.recreations.push((original, slot));
-        Ok(())
+    }
+
+    /// Frees one item of each table. Returns whether there was any.
+    pub(crate) fn free_one(&mut self) -> bool {
+        self.planning.free_one()
+            | self.discards.pop_front().is_some()
+            | self.recreations.pop_front().is_some()
+            | self.resets.pop_front().is_some()
+            | self.linked.pop_first().is_some()
     }
 }
 
 impl Catalog {
     pub(crate) fn prepare_restore_snapshot<'a>(
         &self,
-        identity: &'a Identity,
-        args: RestoreArgs<'a>,
+        identity: &Identity,
+        args: RestoreArgs<'_>,
     ) -> Result<Plan<'a>, MasterError> {
         let RestoreArgs { path, name, keep_as, undelete_ms } = args;
         let number = self.own_snapshot(identity, path, name)?;
         self.check_new_snapshot(identity, path, keep_as)?;
-        let plan = self.plan_rollback(identity, path, number)?;
-        Ok(Plan::RestoreSnapshot(SnapshotRestore { keep_as: Some(keep_as), undelete_ms, ..plan }))
+        let mut restore = Box::new(self.new_restore(identity, path, number));
+        restore.request.keep_as = Some(keep_as.into());
+        restore.request.undelete_ms = undelete_ms;
+        // A temporary snapshot can disappear between two steps.
+        let may_take_steps = self.has_level(levels::LARGE_RESTORES) && !self.is_temporary_snapshot(number);
+        let budget = if may_take_steps { ENTRIES_AT_ONCE.get() } else { usize::MAX };
+        let is_small = restore.plan(self, budget)? && restore.totals.entry_count <= budget as u64;
+        Ok(if is_small { Plan::RestoreSnapshot(restore) } else { Plan::BeginRestore(restore) })
     }
 
     /// Plans a restore of snapshot `number` that keeps nothing of the present state.
-    pub(crate) fn plan_rollback<'a>(
+    pub(crate) fn plan_rollback(
         &self,
-        identity: &'a Identity,
-        path: &'a str,
-        number: u16,
-    ) -> Result<SnapshotRestore<'a>, MasterError> {
-        let snapshot = &self.snapshots.all[&number];
-        let top = snapshot.directory;
-        let frozen =
-            snapshot.namespace.clone().ok_or_else(|| MasterError::NotFound(snapshot.name.clone()))?;
-        let scope =
-            Scope { differing: self.differing_entries(&frozen, top), pinned: self.pinned_directories() };
-        let (discards, recreations, resets) = Default::default();
-        let mut plan = SnapshotRestore {
-            identity,
-            top,
-            path,
-            frozen,
-            keep_as: None,
-            undelete_ms: 0,
-            discards,
-            recreations,
-            resets,
-            entry_count: 0,
-        };
-        let mut pending = Vec::from([(
-            DirectoryPair { snapshot: top, live: top },
-            String::from(path.trim_end_matches('/')),
-        )]);
-        while let Some((pair, path)) = pending.pop() {
-            pending.extend(self.plan_directory(&mut plan, pair, &path, &scope)?);
-            if plan.entry_count > MAX_RESTORED_NAMES {
-                return Err(MasterError::InvalidArgument(format!(
-                    "restoring {} would create or delete more than {MAX_RESTORED_NAMES} entries in one step; \
-            copy some of them back first with `cairn cp -r -p`",
-                    plan.path
-                )));
-            }
-        }
-        Ok(plan)
-    }
-
-    /// Returns the entries below `top`, in the snapshot or the live state, at or below which anything
-    /// differs.
-    fn differing_entries(&self, frozen: &Namespace, top: FileId) -> EntrySet {
-        let namespaces = [frozen, &self.namespace];
-        let mut entries = EntrySet::new();
-        let mut inside_cache = [BTreeMap::new(), BTreeMap::new()];
-        let mut mark = |file: FileId| {
-            for (namespace, inside_cache) in namespaces.into_iter().zip(&mut inside_cache) {
-                for name in namespace.links_of(file).chain([file]) {
-                    let is_inside = |node: &Node| {
-                        node.parent != NOWHERE
-                            && *inside_cache
-                                .entry(node.parent)
-                                .or_insert_with(|| namespace.is_below(node.parent, top))
-                    };
-                    let mut next = namespace.node(name).filter(is_inside);
-                    while let Some(Node { parent, name, .. }) = next {
-                        next = (entries.insert((parent, name)) && parent != top)
-                            .then(|| namespace.existing_node(parent));
-                    }
-                }
-            }
-        };
-        self.open_tails().for_each(|(file, _)| mark(file));
-        ChangedNodeScan::default().step(namespaces, usize::MAX, mark);
-        entries
-    }
-
-    /// Returns the directories that have snapshots or a quota, and all their ancestors. They must keep their
-    /// ids.
-    fn pinned_directories(&self) -> BTreeSet<FileId> {
-        let mut pinned = BTreeSet::new();
-        for mut ancestor in
-            self.snapshots.directories().chain(self.quota_limits().map(|(directory, _)| directory))
-        {
-            while ancestor != NOWHERE && pinned.insert(ancestor) {
-                ancestor = self.namespace.existing_node(ancestor).parent;
-            }
-        }
-        pinned
-    }
-
-    /// Plans the changes in one directory. Returns the subdirectories that stay but may contain differences.
-    fn plan_directory(
-        &self,
-        plan: &mut SnapshotRestore<'_>,
-        pair: DirectoryPair,
+        identity: &Identity,
         path: &str,
-        scope: &Scope,
-    ) -> Result<Vec<(DirectoryPair, String)>, MasterError> {
-        let DirectoryPair { snapshot: old_directory, live: live_directory } = pair;
-        let frozen = plan.frozen.clone();
-        let current = &self.namespace;
-        let identity = plan.identity;
-        let old = ResolvedNode::of_entry(&frozen, old_directory);
-        let new = ResolvedNode::of_entry(current, live_directory);
-        let is_own = current.owns(identity, &new.node) && frozen.owns(identity, &old.node);
-        plan.require(is_own || current.require(identity, &new.node, EXECUTE, "").is_ok())?;
-        let names: BTreeSet<Arc<str>> = if old_directory == live_directory {
-            scope
-                .differing
-                .range((live_directory, "".into())..(FileId(live_directory.0 + 1), "".into()))
-                .map(|(_, name)| name.clone())
-                .collect()
-        } else {
-            frozen
-                .named_entries(old_directory, "")
-                .chain(current.named_entries(live_directory, ""))
-                .map(|(name, _)| name.into())
-                .collect()
-        };
-        let mut subdirectories = Vec::new();
-        let count_before = plan.entry_count;
-        for name in names {
-            let original = frozen.entry(old_directory, &name);
-            let existing = current.entry(live_directory, &name);
-            let path_below = || format!("{path}/{name}");
-            if let (Some(snapshot), Some(live)) = (original, existing) {
-                let old = ResolvedNode::of_entry(&frozen, snapshot);
-                let new = ResolvedNode::of_entry(current, live);
-                // A node that was elsewhere in the snapshot cannot stay, or a diff would report it as moved.
-                let is_moved = old.id != new.id && frozen.is_below(new.id, plan.top);
-                if old.is_directory() && new.is_directory() && (!is_moved || scope.pinned.contains(&new.id)) {
-                    subdirectories.push((DirectoryPair { snapshot, live }, path_below()));
-                    continue;
-                }
-                // Hard links must also be grouped as they were.
-                let may_stay = old.id == new.id || !is_moved && !old.is_linked() && !new.is_linked();
-                // A diff would also report another hard link of the same file as moved.
-                let may_stay = may_stay && (snapshot == live || !frozen.is_below(live, plan.top));
-                if may_stay && self.tails.chunk(new.id).is_none() && old.is_same(&new) {
-                    continue;
-                }
-            }
-            if let Some(obsolete) = existing {
-                plan.require(is_own && current.require_emptiable(identity, obsolete, "").is_ok())?;
-                if scope.pinned.contains(&obsolete) {
-                    let has_snapshot = self.snapshots_below(obsolete).next().is_some();
-                    let (obstacle, remedy) =
-                        if has_snapshot { ("snapshot", "delete") } else { ("quota", "clear") };
-                    return Err(MasterError::InvalidArgument(format!(
-                        "{} would be deleted, but it or a directory below it has a {obstacle}; move it away first, \
-                         or {remedy} the {obstacle}",
-                        self.visible_name_of(identity, obsolete)
-                    )));
-                }
-                plan.discards.push((obsolete, path_below()));
-                plan.entry_count += u64::from(original.is_none());
-            }
-            if let Some(original) = original {
-                plan.plan_recreation(original, EntrySlot { parent: live_directory, name, existing }, path)?;
-            }
-        }
-        plan.require(is_own || plan.entry_count == count_before && old.is_same(&new))?;
-        if is_own
-            && (plan.entry_count > count_before
-                || old.node.modified != new.node.modified
-                || !old.is_same(&new))
-        {
-            plan.resets.push(pair);
-        }
-        Ok(subdirectories)
+        number: u16,
+    ) -> Result<Box<SnapshotRestore>, MasterError> {
+        let mut restore = Box::new(self.new_restore(identity, path, number));
+        restore.plan(self, usize::MAX)?;
+        Ok(restore)
+    }
+
+    fn new_restore(&self, identity: &Identity, path: &str, snapshot: u16) -> SnapshotRestore {
+        let top = self.snapshots.all[&snapshot].directory;
+        let request =
+            Request { identity: identity.clone(), top, path: path.into(), snapshot, ..Request::default() };
+        SnapshotRestore { request, planning: Planning::new(self, top, path), ..SnapshotRestore::default() }
+    }
+
+    /// Compaction replaces a snapshot's namespace, so each step of a restore looks it up again.
+    fn frozen_namespace(&self, number: u16) -> Result<Arc<Namespace>, MasterError> {
+        let snapshot = &self.snapshots.all[&number];
+        snapshot.namespace.clone().ok_or_else(|| MasterError::NotFound(snapshot.name.clone()))
     }
 
     pub(crate) fn commit_restore_snapshot(
         &mut self,
-        plan: SnapshotRestore<'_>,
+        mut plan: Box<SnapshotRestore>,
         at: UnixMs,
         events: &mut Vec<Event>,
     ) {
-        let SnapshotRestore { identity: by, top, frozen, undelete_ms, mut recreations, mut resets, .. } =
-            plan;
-        if let Some(name) = plan.keep_as {
-            self.commit_snapshot(top, name, TakenBy::Request, at);
+        self.execute_restore(&mut plan, usize::MAX, at, events);
+    }
+
+    /// Changes up to `budget` entries as planned. Returns whether the restore is complete.
+    pub(crate) fn execute_restore(
+        &mut self,
+        restore: &mut SnapshotRestore,
+        budget: usize,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> bool {
+        let frozen =
+            self.frozen_namespace(restore.request.snapshot).expect("the plan was made with this snapshot");
+        if let Some(name) = restore.request.keep_as.take() {
+            self.commit_snapshot(restore.top(), &name, TakenBy::Request, at);
         }
-        for (node, path) in plan.discards {
-            self.commit_discard(&Discard::new(node, &path, by, undelete_ms), at);
-        }
-        // Maps each hard-linked file of the snapshot to its recreation.
-        let mut linked = BTreeMap::new();
-        // Create entries in name order, because a listing is fastest if the ids are in that order.
-        recreations.reverse();
-        while let Some((original, slot)) = recreations.pop() {
-            let old = ResolvedNode::of_entry(&frozen, original);
-            if old.id != original {
-                // A file that is still in the tree was kept because it is unchanged.
-                let unchanged = || self.namespace.is_below(old.id, top).then_some(old.id);
-                if let Some(file) = linked.get(&old.id).copied().or_else(unchanged) {
-                    self.namespace.add_link(file, slot, at);
-                    self.inherit_floor(original, file);
-                    continue;
+        for _ in 0..budget {
+            if let Some((node, path)) = restore.discards.pop_front() {
+                let Request { identity, undelete_ms, .. } = &restore.request;
+                self.commit_discard(&Discard::new(node, &path, identity, *undelete_ms), at);
+            } else if let Some(recreation) = restore.next_recreation(&frozen) {
+                let old = ResolvedNode::of_entry(&frozen, recreation.original);
+                self.recreate_entry(restore, (&old, recreation), at, events);
+            } else if let Some(pair) = restore.resets.pop_front() {
+                self.reset_directory(&frozen, pair, at);
+            } else {
+                if self.has_classes() {
+                    events.push(Event::ClassSet(restore.top()));
                 }
-            }
-            let id = self.recreate_node(&frozen, &old, &slot, events);
-            self.touch_restored(id, at);
-            if old.is_directory() {
-                resets.push(DirectoryPair { snapshot: original, live: id });
-                let first = recreations.len();
-                let entries = frozen.named_entries(original, "");
-                recreations
-                    .extend(entries.map(|(name, original)| (original, EntrySlot::vacant(id, name.into()))));
-                recreations[first..].reverse();
-            } else if old.id != original {
-                linked.insert(old.id, id);
-                self.inherit_floor(original, id);
+                return true;
             }
         }
-        for DirectoryPair { snapshot: old_directory, live: live_directory } in resets {
-            let old = ResolvedNode::of_entry(&frozen, old_directory);
-            let Node { modified, owner, group, mode, acls, .. } = old.node;
-            let node = Node {
-                modified,
-                owner,
-                group,
-                mode,
-                acls,
-                changed: Some(self.namespace.clock.time(at)),
-                ..self.namespace.existing_node(live_directory)
-            };
-            self.namespace.put(live_directory, &node);
-            self.erase_xattrs(live_directory);
-            self.namespace.metadata.remove(&key(live_directory.0));
-            self.copy_metadata(&old, live_directory);
+        false
+    }
+
+    fn recreate_entry(
+        &mut self,
+        restore: &mut SnapshotRestore,
+        (old, recreation): (&ResolvedNode<'_>, Recreation),
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) {
+        let Recreation { original, parent, name, existing } = recreation;
+        let slot = EntrySlot { parent, name, existing };
+        if old.id != original {
+            // A file that is still in the tree was kept because it is unchanged.
+            let unchanged = || self.namespace.is_below(old.id, restore.top()).then_some(old.id);
+            if let Some(file) = restore.linked.get(&old.id).copied().or_else(unchanged) {
+                self.namespace.add_link(file, slot, at);
+                return self.inherit_floor(original, file);
+            }
         }
-        if self.has_classes() {
-            events.push(Event::ClassSet(top));
+        let id = self.recreate_node(old, &slot, events);
+        if self.has_level(levels::DURABILITY) {
+            self.namespace.touch(id, at);
         }
+        if old.is_directory() {
+            restore.resets.push_back(DirectoryPair { snapshot: original, live: id });
+            restore.recreating.enter(original, id);
+        } else if old.id != original {
+            restore.linked.insert(old.id, id);
+            self.inherit_floor(original, id);
+        }
+    }
+
+    fn reset_directory(&mut self, frozen: &Namespace, pair: DirectoryPair, at: UnixMs) {
+        let old = ResolvedNode::of_entry(frozen, pair.snapshot);
+        let Node { modified, owner, group, mode, acls, .. } = old.node;
+        let changed = Some(self.namespace.clock.time(at));
+        let node =
+            Node { modified, owner, group, mode, acls, changed, ..self.namespace.existing_node(pair.live) };
+        self.namespace.put(pair.live, &node);
+        self.erase_xattrs(pair.live);
+        self.namespace.metadata.remove(&key(pair.live.0));
+        self.copy_metadata(&old, pair.live);
     }
 
     /// Recreates one node of the snapshot. This changes the modification time of its directory, which the
     /// caller must restore.
-    fn recreate_node(
-        &mut self,
-        frozen: &Namespace,
-        old: &ResolvedNode<'_>,
-        slot: &EntrySlot,
-        events: &mut Vec<Event>,
-    ) -> FileId {
+    fn recreate_node(&mut self, old: &ResolvedNode<'_>, slot: &EntrySlot, events: &mut Vec<Event>) -> FileId {
         let Node { modified, owner, group, mode, acls, ref kind, .. } = old.node;
         let attributes = Attributes { owner, group, mode, acls };
         let id = match kind {
             Kind::File(file) => {
-                let extents = frozen.extents.from(old.id, file, 0).map(|(.., extent)| extent);
+                let extents = old.extents(file);
                 let File { crc, is_crc_unknown, original, options, .. } = *file;
                 let empty = File { crc, is_crc_unknown, original, ..File::new(options) };
                 let contents = self.copy_extents(empty, extents);

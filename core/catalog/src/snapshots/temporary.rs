@@ -69,6 +69,10 @@ impl Catalog {
         self.snapshots.ledger.temporary.insert(args.pack, temporary);
     }
 
+    pub(super) fn is_temporary_snapshot(&self, number: u16) -> bool {
+        self.snapshots.ledger.temporary.values().any(|temporary| temporary.snapshot == Some(number))
+    }
+
     /// Deletes the temporary snapshot and unfinished copy of a pack that ends.
     pub(crate) fn end_temporary_snapshot(&mut self, pack: FileId, at: UnixMs) {
         let Some(TemporarySnapshot { snapshot, by, copy }) = self.snapshots.ledger.temporary.remove(&pack)

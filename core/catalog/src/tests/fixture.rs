@@ -287,7 +287,7 @@ impl Fixture {
 
 impl Catalog {
     /// Returns a digest that omits the command count and the deduplication table.
-    fn namespace_digest(&self) -> u64 {
+    pub(super) fn namespace_digest(&self) -> u64 {
         let mut hasher = Digest::default();
         (&self.namespace, &self.chunks, &self.uploads, &self.trash).hash(&mut hasher);
         hasher.finish()

@@ -21,11 +21,14 @@ use cairn_core_catalog::command::Change;
 use cairn_core_types::config::ms;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::{ChunkId, ServerId};
+use cairn_core_types::limits::Limit;
 use cairn_core_types::machine::Level;
 use cairn_core_types::message::DropReason;
 
 /// A `Recount` record covers this many nodes for each unit of the step budget.
 const RECOUNT_NODES_PER_UNIT: u32 = 5;
+/// The entries that one record of a large restore examines or changes.
+const RESTORED_PER_RECORD: Limit<u32> = Limit::new("restores.entries_per_record", 400, 4);
 
 impl Master {
     pub(super) fn apply_log_outcome(&mut self, outcome: Outcome, effects: &mut MasterEffects) {
@@ -164,6 +167,9 @@ impl Master {
                     master.leader.lock_queues.on_lock_set(&master.cx, file, (holder, &lock), out)
                 }),
             Change::Recount { .. } => self.step_recount(),
+            Change::Restore { .. } | Change::RestoreSnapshot { .. } | Change::ContinueRestore { .. } => {
+                self.step_restore()
+            }
             Change::SetTargets { .. } => self.leader.class_scan.on_change_applied(),
             Change::BeginStripe { data, .. } => self.with_stripes(effects, |stripes, env| {
                 stripes.on_stripe_begun(env, &data, applied.reply.is_ok())
@@ -284,6 +290,18 @@ impl Master {
             self.propose(Change::Recount {
                 nodes: self.cx.config.step_budget.saturating_mul(RECOUNT_NODES_PER_UNIT),
             });
+        }
+    }
+
+    /// Proposes the next step of a large restore, unless one is in flight.
+    pub(super) fn step_restore(&mut self) {
+        if self.cx.catalog.is_restoring()
+            && self.is_ready()
+            && self.is_trusted()
+            && !self.cx.log.is_full()
+            && !self.raft.proposes(|change| matches!(change, Change::ContinueRestore { .. }))
+        {
+            self.propose(Change::ContinueRestore { entries: RESTORED_PER_RECORD.get() });
         }
     }
 

@@ -270,6 +270,7 @@ impl Master {
         self.step_length_queries(effects);
         self.step_compaction(effects);
         self.step_recount();
+        self.step_restore();
         self.leader.short_chunks.step(&self.cx, &self.leader.seals);
         if is_trusted {
             self.run(effects, |master, out| master.leader.tails.scan_tails(&master.cx, &master.cluster, out));

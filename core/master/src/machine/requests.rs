@@ -98,7 +98,8 @@ impl Master {
             return self.send_reply(caller.peer, caller.key.request, Err(error), effects);
         }
         if is_stale {
-            let result = self.read_stale(timing.max_staleness_ms, &caller.identity, body);
+            let result = (self.cx.catalog.check_read_against_restore(&body))
+                .and_then(|()| self.read_stale(timing.max_staleness_ms, &caller.identity, body));
             return self.respond(&caller, result, effects);
         }
         self.clients.renew_upload_or_pack(&self.cx, &caller.identity, &body);
@@ -152,6 +153,9 @@ impl Master {
         wait_for: WaitFor,
         effects: &mut MasterEffects,
     ) {
+        if let Err(error) = self.cx.catalog.check_read_against_restore(&body) {
+            return self.respond(&caller, Err(error), effects);
+        }
         let holders = self.cx.catalog.conflicting_holders_for_read(caller.key.client, &body);
         if let Err(error) = self.recall(holders, &caller.identity.user, effects) {
             return self.respond(&caller, Err(error), effects);
@@ -440,6 +444,9 @@ impl Master {
 
     /// Checks a client's change, then proposes or rejects it.
     pub(super) fn submit_change(&mut self, caller: Caller, change: Change, effects: &mut MasterEffects) {
+        if let Err(error) = self.cx.catalog.check_change_against_restore(&change) {
+            return self.respond(&caller, Err(error), effects);
+        }
         let holders = self.cx.catalog.conflicting_holders(Some(caller.key.client), &change);
         if !holders.is_empty() {
             // While changes are in flight, the caller may be about to gain the permission.

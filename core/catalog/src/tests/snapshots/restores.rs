@@ -11,7 +11,7 @@ fn delete_with_snapshots(user: &str, path: &str, recursive: bool) -> Change {
 impl Fixture {
     /// Describes everything visible at and below `top`. Each file is listed with the first name found for it,
     /// which exposes hard links.
-    fn describe_tree(&self, top: &str) -> Vec<String> {
+    pub(super) fn describe_tree(&self, top: &str) -> Vec<String> {
         let root = caller("root");
         let mut pending = vec![String::new()];
         let mut first_paths = alloc::collections::BTreeMap::new();
