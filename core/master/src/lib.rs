@@ -65,6 +65,7 @@ pub use self::raft::messages as peer_messages;
 #[doc(hidden)]
 pub use self::raft::promises::RaftPromises;
 use self::raft::{Membership, RaftNode};
+use self::reports::hint_receiver::HintReceiver;
 pub use self::reports::queue::SessionQueue;
 use self::requests::Clients;
 use self::servers::Registration;
@@ -163,6 +164,7 @@ pub struct Master {
     salvage: Option<log::salvage::Salvage>,
     raft: RaftNode,
     cluster: Cluster,
+    hint_receiver: HintReceiver,
     /// Registrations that arrived before the log was recovered.
     early_registrations: Vec<Registration>,
     clients: Clients,
@@ -195,6 +197,7 @@ impl Master {
             salvage: None,
             raft,
             cluster: Cluster::new(Rng::stream(seed, "master")),
+            hint_receiver: HintReceiver::default(),
             early_registrations: Vec::new(),
             clients: Clients::new(config.remembered_clients),
             log_authority: LogAuthorityVotes::default(),
@@ -373,6 +376,7 @@ impl Hash for Master {
             salvage: _,
             raft,
             cluster,
+            hint_receiver,
             early_registrations,
             clients,
             log_authority,
@@ -382,6 +386,6 @@ impl Hash for Master {
         let Context { now: _, started: _, wall, phase, config: _, catalog, log, access } = cx;
         (wall, phase, catalog, log, access, checkpoints, raft, cluster, early_registrations, clients)
             .hash(state);
-        (log_authority, leader, next_tick).hash(state);
+        (log_authority, leader, hint_receiver, next_tick).hash(state);
     }
 }
