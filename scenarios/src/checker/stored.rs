@@ -53,6 +53,22 @@ pub(super) fn files_below(
     regular_files(catalog, top)?.into_iter().map(with_extents).collect()
 }
 
+/// Like [`files_below`] for the root, with each standby's working tree in place of its published snapshot.
+pub(super) fn live_files(catalog: &Catalog) -> Result<Vec<(String, FileStatus, Vec<ExtentPlan>)>, String> {
+    let top = catalog.stat(&root(), "/").map_err(|error| format!("cannot find the root: {error}"))?;
+    let mut pending = catalog.children(top.node);
+    let mut files = Vec::new();
+    while let Some(status) = pending.pop() {
+        if status.directory {
+            pending.extend(catalog.children(status.node));
+        } else if status.kind == FileKind::Regular {
+            let extents = catalog.referenced_ranges(status.id);
+            files.push((catalog.path_of(status.node).unwrap_or_default(), status, extents));
+        }
+    }
+    Ok(files)
+}
+
 /// Returns all pages of a directory.
 fn entries(catalog: &Catalog, path: &str) -> Result<Vec<FileStatus>, String> {
     let mut entries: Vec<FileStatus> = Vec::new();

@@ -71,6 +71,12 @@ async fn run_partition(cluster: &Cluster, rng: &mut Rng, blanks: usize) -> Resul
     let minority_side = [&minority[..], &minority_servers, &[minority_client.name().to_owned()]].concat();
     let majority_side: Vec<String> =
         world.nodes().into_iter().filter(|node| !minority_side.contains(node)).collect();
+    // Until a leader has confirmed them, restarted masters also need half of the chunkservers.
+    let is_confirmed =
+        |name: &String| cluster.inspect_master(name, |master| master.raft_status().is_state_current);
+    if !world.eventually(WITHIN, || majority.iter().all(|name| is_confirmed(name) == Some(true))).await {
+        return Err("the leader does not confirm the other masters".into());
+    }
     world.partition(&minority_side, &majority_side);
     world.sleep(Span::from_ms(3_000 + rng.below(3_000))).await;
 

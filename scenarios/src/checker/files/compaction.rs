@@ -2,7 +2,7 @@
 //! and that the master knows which files need which bytes (invariant 63). Compaction also separates files of
 //! different storage classes.
 //!
-//! The model walks every file, live and in each snapshot, by its path.
+//! The model walks every file, live and in each snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -160,10 +160,11 @@ impl SpaceModel {
         let snapshots = stored::snapshots(catalog)?;
         let mut chunks: BTreeMap<ChunkId, ChunkUsage> = BTreeMap::new();
         let mut references: BTreeMap<ChunkId, u64> = BTreeMap::new();
-        let tops = snapshots.iter().map(stored::snapshot_path);
-        for (number, top) in std::iter::once(String::new()).chain(tops).enumerate() {
+        let frozen =
+            snapshots.iter().map(|snapshot| stored::files_below(catalog, stored::snapshot_path(snapshot)));
+        for (number, files) in std::iter::once(stored::live_files(catalog)).chain(frozen).enumerate() {
             let mut visited = BTreeSet::new();
-            for (path, status, parts) in stored::files_below(catalog, top)? {
+            for (path, status, parts) in files? {
                 // A file may have several hard links.
                 if !visited.insert(status.node) {
                     continue;

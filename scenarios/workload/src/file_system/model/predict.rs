@@ -101,7 +101,13 @@ impl State {
             if let Err(refusal) = after.change_data(attempt, id, change) {
                 return prediction.refuse(&state, refusal);
             }
-            if !prediction.step(&state, Ok(&after), state.quota_verdict_for_file(&after, id)) {
+            let mut verdict = state.quota_verdict_for_file(&after, id);
+            if attempt.is_native() && self.nodes[&id].may_have_tail() {
+                // The room that a mount learns at `open` ignores the unsealed tail, and the master admits
+                // what it has buffered.
+                verdict = verdict.min(QuotaVerdict::Uncertain);
+            }
+            if !prediction.step(&state, Ok(&after), verdict) {
                 return prediction;
             }
             state = after;
