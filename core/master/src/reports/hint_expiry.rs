@@ -31,12 +31,10 @@ impl HintExpiry {
         }
         let stalled = cx.now.since(self.confirmed_at);
         // Once most servers have found this leader, the others are probably down.
-        let have_most_reported = locations.hinted_servers().len() * 2 < cx.catalog.places().count();
+        let has_majority = locations.hinted_servers().len() * 2 < cx.catalog.places().count();
         let is_overdue = |server: &ServerId| {
             stalled >= ms(cx.config.startup_grace_ms)
-                || stalled >= RECONNECT_TIMEOUT
-                    && have_most_reported
-                    && cluster.servers.peer(*server).is_none()
+                || stalled >= RECONNECT_TIMEOUT && has_majority && cluster.servers.peer(*server).is_none()
         };
         let overdue: Vec<ServerId> =
             locations.hinted_servers().filter(is_overdue).take(SERVERS_PER_STEP.get()).collect();

@@ -12,7 +12,7 @@ impl Fixture {
     /// entries for one record.
     fn with_large_difference(level: u32) -> Fixture {
         let mut fixture = Fixture::at_level(level);
-        fixture.directories(&["/p/d/gone/below", "/p/d/stays", "/other"]);
+        fixture.directories(&["/p", "/p/d", "/p/d/gone", "/p/d/gone/below", "/p/d/stays", "/other"]);
         for number in 0..ENTRIES_AT_ONCE.get() {
             fixture.ok(create("ann", &format!("/p/d/gone/below/{number}"), 0o644));
         }
@@ -25,7 +25,7 @@ impl Fixture {
         fixture.ok(delete("ann", "/p/d/gone", true));
         fixture.put("ann", "/p/d/stays/replaced", 20, true);
         fixture.ok(rename("ann", "/p/d/moved", "/p/d/stays/arrived", false));
-        fixture.directories(&["/p/d/new/below"]);
+        fixture.directories(&["/p/d/new", "/p/d/new/below"]);
         fixture
     }
 

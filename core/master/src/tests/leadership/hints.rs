@@ -41,13 +41,15 @@ fn good(rig: &Rig, chunks: &[SealedChunk]) -> Vec<u8> {
 struct Follower {
     receiver: HintReceiver,
     locations: Locations,
+    now: Time,
 }
 
 impl Follower {
     /// Waits for the follower's next request, and returns the response.
     fn request(&mut self, rig: &mut Rig) -> Option<HintBatch> {
         let master = &mut rig.master;
-        master.cx.now = master.cx.now + REQUEST_INTERVAL;
+        self.now = self.now.max(master.cx.now) + REQUEST_INTERVAL;
+        master.cx.now = self.now;
         let Some(HintMessage::Request { received }) = self.receiver.advance(&master.cx, &mut self.locations)
         else {
             panic!("a request")
