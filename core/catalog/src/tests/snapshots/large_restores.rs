@@ -79,7 +79,8 @@ fn large_restore_takes_steps_and_ends_like_one_record_of_the_previous_level() {
 
 #[test]
 fn large_restore_that_fails_late_changes_nothing() {
-    let obstacles: [(&str, fn(&mut Fixture)); 2] = [
+    type Setup = fn(&mut Fixture);
+    let obstacles: [(&str, Setup); 2] = [
         ("quota", |fixture| fixture.limit("/p", None, Some(100))),
         ("denied", |fixture| {
             fixture.ok(drop_snapshot("ann", "/p/d", "s"));

@@ -151,7 +151,9 @@ fn invalidate(notifier: &Notifier, caches: KernelCaches) {
     let names = caches.root_names.iter();
     let names =
         names.map(|name| notifier.inval_entry(INodeNo(ROOT), OsStr::from_bytes(&name::unescape(name))));
-    if let Some(error) = inodes.chain(names).filter_map(Result::err).last() {
+    // One failure must not stop the others.
+    let errors: Vec<_> = inodes.chain(names).filter_map(Result::err).collect();
+    if let Some(error) = errors.first() {
         tracing::warn!("the kernel may have kept some of the snapshot in its caches: {error}");
     }
 }
