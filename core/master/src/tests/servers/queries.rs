@@ -118,13 +118,13 @@ fn demand_for_space_ends_after_ten_seconds_or_when_enough_remaining_servers_have
 }
 
 #[test]
-fn former_leader_forgets_all_reports_and_the_space_that_compaction_needs() {
+fn former_leader_counts_no_replica_and_forgets_the_space_that_compaction_needs() {
     let mut f = Fixture::new("aa", config());
-    f.file("/f", 9, &[1, 2]);
+    let chunk = f.file("/f", 9, &[1, 2]);
     f.rig.call(MasterRequest::FinishRestore).unwrap();
     f.rig.master.cluster.set_needs_reserve(true);
     f.rig.master.cluster.reset();
-    assert_eq!((f.table_size("servers"), f.table_size("locations")), (0, 0));
+    assert_eq!((f.table_size("servers"), f.rig.master.good_replicas(chunk)), (0, 0));
     assert!(!f.rig.master.is_restore_finished() && !f.rig.master.cluster.is_space_needed());
 }
 
