@@ -13,7 +13,8 @@ use cairn_core::master::command::{Change, Command};
 use runtime_real::audit::{AUDIT, before};
 use serde_json::{Value, json};
 
-use crate::inspect::{change_json, print_notice, read_cluster_id, read_log};
+use crate::inspect::{change_json, read_cluster_id, read_log};
+use crate::process::print_notice;
 
 /// One entry of the audit output.
 struct Event {

@@ -15,7 +15,7 @@ use runtime_real::daemon::{CA_FILE, ROOT_INVITATION};
 use runtime_real::encryption::{Encryption, IfBlank};
 
 use crate::encryption;
-use crate::inspect::print_notice;
+use crate::process::print_notice;
 
 /// Maximum length of an invitation read from standard input, in bytes.
 const MAX_INVITATION_BYTES: u64 = 64 * 1024;

@@ -12,9 +12,8 @@ use cairn_core::master::catalog::Catalog;
 use cairn_core::master::{checkpoint, read_record, segment_index};
 use runtime_real::daemon::CA_FILE;
 
-use crate::inspect::{
-    IDENTITY_FILE, Segment, load_checkpoint, numbered_files, print_notice, read_cluster_id,
-};
+use crate::inspect::{IDENTITY_FILE, Segment, load_checkpoint, numbered_files, read_cluster_id};
+use crate::process::print_notice;
 
 /// How many times to try opening the files, which a running master may delete concurrently.
 const OPEN_ATTEMPTS: u32 = 10;

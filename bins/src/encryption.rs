@@ -11,7 +11,7 @@ use runtime_real::encryption::{
     protects,
 };
 
-use crate::inspect::print_notice;
+use crate::process::print_notice;
 
 /// Unlocks a directory with the configured key. Returns its state, unless it can't be opened.
 pub(crate) fn unlock(

@@ -17,6 +17,9 @@ use cairn_core::master::{check_segment, identity, segment_index};
 use cairn_core::message::CreationMode;
 use serde_json::{Value, json};
 
+use crate::encryption::check_unlocked;
+use crate::process::print_notice;
+
 const READ_BYTES: usize = 1024 * 1024;
 /// The file that holds the cluster ID.
 pub(crate) const IDENTITY_FILE: &str = "cairn-master";
@@ -29,12 +32,6 @@ pub struct InspectArgs {
     /// Print one JSON object per line, with more detail.
     #[arg(long)]
     json: bool,
-}
-
-/// Prints a notice to standard error.
-pub(crate) fn print_notice(text: &str) {
-    // Standard error may be closed.
-    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Returns the files in `dir` whose names `number` can parse, sorted by that number.
@@ -54,7 +51,7 @@ pub(crate) fn numbered_files(
 }
 
 pub(crate) fn read_cluster_id(dir: &Path) -> Result<ClusterId> {
-    crate::encryption::check_unlocked(dir)?;
+    check_unlocked(dir)?;
     let path = dir.join(IDENTITY_FILE);
     let bytes = std::fs::read(&path)
         .map_err(|error| usage(format!("{}: {error}; specify the directory of a master", path.display())))?;

@@ -1,5 +1,6 @@
 //! Process management shared by all daemons: signals, the ports file, and exiting with the parent.
 
+use std::io::Write;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -46,6 +47,12 @@ pub(crate) fn shutdown_signal(mut on_hangup: impl FnMut()) -> std::io::Result<im
         };
         tracing::info!("{name}: shutting down gracefully");
     })
+}
+
+/// Prints a notice to standard error.
+pub(crate) fn print_notice(text: &str) {
+    // Standard error may be closed.
+    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Replaces this process with a new instance of the same command. Returns only if that fails.
