@@ -215,7 +215,7 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(run(&["du", "/dir"]), "bytes directories files incomplete path replicated_bytes");
     assert_eq!(
         run(&["df"]),
-        "coded_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
+        "coded_bytes compression_saved_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
          shared_bytes snapshot_bytes total_bytes trash_bytes \
          trash_until_ms upload_bytes"
     );
@@ -230,7 +230,7 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(
         run(&["status"]),
         "access awaits_finish_restore \
-         backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories duties feature_level few_racks files headline health \
+         backlog bytes_to_move chunks classes_pending cluster cold dead_after_ms directories duties encryption feature_level few_racks files headline health \
          log_bytes log_full log_index lost_scratch masters missing move_rate moves open_chunks outdated over_replicated recalls reclamation repairs \
          servers snapshot_bytes snapshot_trouble snapshot_trouble_since_ms snapshots starting stuck_tails trash under_replicated uploads uptime_ms \
          usage"
@@ -244,7 +244,7 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(
         run(&["stats"]),
         "access at_ms awaits_finish_restore \
-         backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories duties feature_level few_racks \
+         backlog bytes_to_move chunks classes_pending cluster cold copied_bytes_per_second dead_after_ms directories duties encryption feature_level few_racks \
          file_bytes files free_bytes headline health history log_bytes log_full log_index lost_scratch masters missing move_rate moves \
          open_chunks outdated over_replicated read_bytes_per_second recalls reclamation repairs servers snapshot_bytes snapshot_trouble \
          snapshot_trouble_since_ms snapshots starting stuck_tails total_bytes trash trash_bytes under_replicated upload_bytes uploads uptime_ms usage \
