@@ -1,6 +1,7 @@
 //! Checks that no daemon halts on its own, and that no volume fails unless its disk was damaged (invariant
 //! 24). Late or repeated messages, restarts and full disks must never cause a permanent failure.
 
+use cairn_core::disk::DiskError;
 use cairn_core::master::checkpoint;
 use cairn_core::message::Medium;
 use runtime_sim::{Damage, DamageKind};
@@ -42,7 +43,10 @@ fn is_excused(cluster: &Cluster, node: &str, volume: u16, reason: &str) -> bool 
     // A power loss leaves a memory volume blank.
     let is_erased = cluster.medium(node, volume) == Medium::Ram && cluster.power_cut_at(node).is_some();
     let process = cluster.world.process(node);
-    cluster.exempts(Exemption::ErasedMemoryVolume, is_erased && failed_at_startup && is_full)
+    // Only an injected fault removes a key.
+    let lacks_key = reason.contains(&DiskError::Locked.to_string());
+    failed_at_startup && lacks_key
+        || cluster.exempts(Exemption::ErasedMemoryVolume, is_erased && failed_at_startup && is_full)
         || cluster.had_io_error(node, |error| error.process == process && error.volume == volume)
         || cluster.was_damaged(node, is_severe)
 }

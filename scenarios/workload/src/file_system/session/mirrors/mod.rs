@@ -187,7 +187,9 @@ impl Workspace {
         let is_incremental = standby.is_some_and(|standby| {
             is_mirror_snapshot(&standby.published) && is_at_source(&standby.published)
         }) && published.is_some_and(|cycle| Some(cycle.source) == state.id(source));
-        let is_new = standby.is_none_or(|standby| standby.is_unfilled);
+        // A directory that was emptied before its demotion is unfilled too, but may have diverged.
+        let is_new = standby.is_none_or(|standby| standby.is_unfilled)
+            && self.common_snapshots(source, target).next().is_none();
         let is_idle = standby.is_none_or(|standby| standby.cycle.is_none());
         let has_data = |cycle: &Cycle| {
             let is_copied = |entry: &crate::file_system::model::Entry| {
