@@ -45,7 +45,7 @@ fn has_xfs_side_device(mountinfo: &str, device_number: &str) -> bool {
     options.any(|option| option.starts_with("logdev=") || option.starts_with("rtdev="))
 }
 
-/// Returns whether someone who takes a disk of `data` can read `file` from it.
+/// Returns whether a stolen disk of `data` would also reveal `file`.
 pub(super) fn shares_a_disk(file: &File, data: &File) -> bool {
     let disks_of = |file| devices_of(file).iter().flat_map(|device| disks(device, MAX_DEPTH)).collect();
     let own_disks: BTreeSet<PathBuf> = disks_of(file);

@@ -259,7 +259,7 @@ mod tests {
 
     #[tokio::test]
     async fn command_may_be_verbose_and_leave_a_program_running() {
-        // The loop ends once nobody reads its pipe.
+        // The loop ends once its pipe is closed.
         let script = "(while echo >&2; do sleep 1; done) & seq 50000 >&2 && printf 'ab%.0s' $(seq 64)";
         assert_eq!(shell(script).fetch().await.unwrap().all(), [[0xab; KEY_BYTES]]);
     }
