@@ -51,7 +51,10 @@ fn checkpoint_that_hangs_on_any_master_is_reported() {
             let faults = DiskFaults { stuck_file: Some("checkpoint.new"), ..Default::default() };
             fixture.world.set_disk_faults(master, 0, faults);
         }
-        mkdir(&fixture.cluster.clients[0], "/d").await.unwrap();
+        // A checkpoint is due once the log has grown by a share of the last one.
+        for number in 0..10 {
+            mkdir(&fixture.cluster.clients[0], &format!("/d{number}")).await.unwrap();
+        }
         let of_follower = format!("the checkpoint of the master at {follower} ");
         until_stalls(&fixture, &["the checkpoint of the leader ", &of_follower]).await;
         fixture.world.clear_disk_faults();
