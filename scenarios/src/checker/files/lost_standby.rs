@@ -1,7 +1,7 @@
 //! Destroys all replicas of one of a standby's chunks. The standby must not be promoted then, and its next
 //! cycle must repair it (invariant 99). The model of the file system checks each call.
 
-use cairn_core::error::Reason;
+use cairn_core::error::{ClientError, MasterError, Reason};
 use cairn_core::id::ChunkId;
 use cairn_core::message::{MasterReply, MasterRequest};
 use cairn_core::rng::Rng;
@@ -58,6 +58,10 @@ async fn run(
         return Ok(());
     }
     let top = format!("{}{STANDBY}", session.directory().unwrap_or_default());
+    // The model skips a mirror that it cannot predict, such as one whose source contains a standby.
+    if let Err(ClientError::Master(MasterError::NotFound(_))) = list(&cluster.clients[0], &top, PAGE).await {
+        return Ok(());
+    }
     let Some((path, chunk)) = rng.pick(&chunks_below(cluster, &top).await?).cloned() else { return Ok(()) };
     if rng.chance(1, 2) {
         // The next cycle would patch the lost file.
