@@ -138,6 +138,9 @@ def required_encryption_refuses_plain_disks_and_enables_aes256(programs: Path, i
         (cluster.disk / "backups").mkdir()
         run(*master, "encrypt", cluster.disk / "backups")
         run(programs / "cairn-master", "backup", data, cluster.disk / "backups" / "first")
+    images.remount(cluster.disk)
+    restore = (programs / "cairn-master", "restore", cluster.disk / "backups" / "first", images.root / "restored")
+    require("backups is locked" in failure_of(*restore), "a locked backup seems to be missing")
 
 
 def missing_key_locks_the_volumes_and_damages_nothing(programs: Path, images: Images) -> None:
@@ -158,6 +161,7 @@ def missing_key_locks_the_volumes_and_damages_nothing(programs: Path, images: Im
 
         remove_key(disk, identifier)
         until("all volumes are locked", lambda: [volume["condition"] for volume in volumes(cluster)] == ["locked"] * 3)
+        until("the headline names the locks", lambda: "LOCKED: restore the key of the master" in cluster.status()["headline"])
         cluster.kill("chunkserver-2")
         cluster.start("chunkserver-2")
         until("the chunkserver waits", lambda: f"is locked, because the kernel lacks its key (fscrypt {identifier})" in cluster.log("chunkserver-2"))
@@ -194,6 +198,11 @@ def volume_with_a_missing_key_is_absent_until_the_key_returns(programs: Path, im
         cluster.put("/file", CONTENT)
         key.write_text(both)
         until("it is back", lambda: {volume["volume"] for volume in volumes(cluster) if volume["condition"] == "good"} == before)
+
+        cluster.stop("chunkserver-1")
+        (second_disk / "volume" / "elsewhere").symlink_to(second_disk / "lost+found")
+        error = failure_of(programs / "cairn-chunkserver", "--config", cluster.root / "chunkserver-1.yaml")
+        require("elsewhere" in error and "not encrypted" in error, error)
 
 
 def failure_never_falls_back_to_plaintext(programs: Path, images: Images) -> None:
