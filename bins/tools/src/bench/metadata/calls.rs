@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use cairn_core::error::MasterError;
 use cairn_core::id::{ClientId, RequestId};
 use cairn_core::message::{Identity, MasterReply, MasterRequest};
 use cairn_core::wire::control;
@@ -21,6 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 const CALLERS: u64 = 64;
 /// How long each kind of call is measured.
 const MEASUREMENT_TIME: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// An RPC that the server answers without doing any work.
 const NO_OP_RPC: &str = "/grpc.health.v1.Health/Check";
 
@@ -60,7 +62,13 @@ impl Calls {
             &body,
         );
         let (path, request, decode_reply) = encode_call(request)?;
-        decode_reply(self.unary(path, request).await?).with_context(|| body.to_string())
+        loop {
+            match decode_reply(self.unary(path, request.clone()).await?) {
+                // A large restore is in progress. Its outcome is stored under the same request id.
+                Err(MasterError::Busy(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
+                reply => return reply.with_context(|| body.to_string()),
+            }
+        }
     }
 
     fn next_request_id(&self) -> RequestId {
@@ -78,7 +86,7 @@ impl Calls {
             if started.elapsed() > timeout {
                 bail!("the master is not serving after {} s: {error:#}", timeout.as_secs());
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         Ok(())
     }
