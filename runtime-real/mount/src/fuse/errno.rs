@@ -60,7 +60,6 @@ pub(super) fn io_errno(error: Errno) -> Errno {
         | Errno::EDQUOT
         | Errno::EFBIG
         | Errno::EROFS
-        | Errno::EBUSY
         | Errno::EINTR
         | Errno::ESTALE
         | Errno::EIO => error,
