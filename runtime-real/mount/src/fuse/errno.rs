@@ -94,7 +94,7 @@ pub(super) fn kind_of(file_type: FileType) -> Option<FileKind> {
     }
 }
 
-fn attributes(number: u64, known: &SeenAttributes, accessed: Option<SystemTime>) -> FileAttr {
+pub(super) fn attributes(number: u64, known: &SeenAttributes, accessed: Option<SystemTime>) -> FileAttr {
     let modified = SystemTime::from(known.modified);
     FileAttr {
         ino: INodeNo(number),

@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 
 use super::Immutable;
 use super::signals::Program;
-use crate::fuse::errno::{errno, errno_of, file_type, io_errno};
+use crate::fuse::errno::{self, errno, errno_of, io_errno};
 use crate::fuse::immediate::if_ready;
 use crate::fuse::names::escaped;
 use crate::fuse::permissions::permission_bits;
@@ -79,32 +79,14 @@ impl Served {
 type Work<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 fn attributes(node: &Node) -> FileAttr {
-    let known = &node.known;
-    let (major, minor) = known.device;
-    let stored_bytes = match known.length.saturating_sub(known.holes) {
-        _ if known.directory => 0,
-        // Programs look for the uncounted holes of earlier releases only if a block is missing.
-        bytes if known.is_sparse && known.holes == 0 => (bytes & !511).saturating_sub(512).max(1),
-        bytes => bytes,
-    };
-    FileAttr {
-        size: known.length,
-        blocks: stored_bytes.div_ceil(512),
-        ctime: known.changed.into(),
-        kind: file_type(known),
-        perm: known.mode,
-        nlink: known.names,
-        uid: known.owner.0,
-        gid: known.owner.1,
-        rdev: libc::makedev(major, minor) as u32,
-        ..blank_attributes(node.number, known.modified.into())
-    }
+    errno::attributes(node.number, &node.known, None)
 }
 
-/// With the inode number 0, these describe a missing name.
-fn blank_attributes(number: u64, time: SystemTime) -> FileAttr {
+/// Describes a missing name, which has the inode number 0.
+fn missing_attributes() -> FileAttr {
+    let time = SystemTime::UNIX_EPOCH;
     FileAttr {
-        ino: INodeNo(number),
+        ino: INodeNo(0),
         size: 0,
         blocks: 0,
         atime: time,
@@ -249,9 +231,7 @@ impl Filesystem for Served {
                     &attributes(&node),
                     Generation(0),
                 ),
-                Ok(None) => {
-                    reply.entry(&NO_TIMEOUT, &blank_attributes(0, SystemTime::UNIX_EPOCH), Generation(0))
-                }
+                Ok(None) => reply.entry(&NO_TIMEOUT, &missing_attributes(), Generation(0)),
                 Err(error) => reply.error(error),
             },
         );
