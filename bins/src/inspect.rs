@@ -15,6 +15,7 @@ use cairn_core::master::checkpoint::{self, CheckpointReader};
 use cairn_core::master::command::{Change, Command};
 use cairn_core::master::{check_segment, identity, segment_index};
 use cairn_core::message::CreationMode;
+use cairn_gateway::Keys;
 use serde_json::{Value, json};
 
 use crate::encryption::check_unlocked;
@@ -131,8 +132,14 @@ pub(crate) fn change_json(change: &Change) -> Result<Value> {
 pub(crate) fn print_log(out: &mut impl Write, args: &InspectArgs) -> Result<()> {
     let cluster = read_cluster_id(&args.dir)?;
     let mut records = 0;
-    let segments = read_log(&args.dir, cluster, |index, Command { origin, at, change, .. }| {
+    let segments = read_log(&args.dir, cluster, |index, Command { origin, at, mut change, .. }| {
         records += 1;
+        // The metadata of an access key holds its secret.
+        if let Change::Publish { to, notes, .. } = &mut change
+            && Keys::is_key_path(to)
+        {
+            *notes = "(redacted)".to_owned();
+        }
         let line = if args.json {
             json!({ "index": index, "at": at.0, "origin": origin, "change": change_json(&change)? })
                 .to_string()

@@ -17,6 +17,7 @@ use crate::http::hosts::Hosts;
 use crate::http::{Counts, Frontend};
 use crate::keys::Keys;
 use crate::lifecycle;
+use crate::names::is_bucket;
 use crate::store::Store;
 use crate::sweep::sweep;
 use crate::tls::TlsCertificate;
@@ -212,6 +213,17 @@ impl Gateway {
             server.run(listener).await;
         });
         Ok(Gateway { address, keys, stop, ended, serving, counts, abandoned, lifecycle_metrics, certificate })
+    }
+
+    /// Returns `name` if a new bucket may have it, and otherwise the rule for such names.
+    pub fn parse_bucket_name(name: &str) -> Result<String, &'static str> {
+        if is_bucket(name) && !name.contains(".-") && !name.contains("-.") {
+            return Ok(name.to_owned());
+        }
+        Err(
+            "a bucket name has 3 to 63 lowercase letters, digits, hyphens and dots, has a letter or digit at each \
+             end and on each side of a dot, is not an IP address, and does not start with xn--",
+        )
     }
 
     /// Returns the address that the gateway listens on.

@@ -5,6 +5,7 @@
 //! revoked one does not inherit its keys.
 
 mod storage;
+mod supplied;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,8 +26,9 @@ use crate::names::Root;
 use crate::store::{PurgeScope, entries, purge};
 use crate::ttl_cache::TtlCache;
 use crate::uploads::parts::now_ms;
-use storage::StoredKey;
 pub(crate) use storage::check_root_only;
+use storage::{StoredKey, id_of};
+use supplied::{Origin, is_id};
 
 /// The user that anonymous reads run as.
 pub(crate) const NOBODY: &str = "nobody";
@@ -51,6 +53,8 @@ pub struct AccessKey {
     /// Whether requests with this key are rejected, because its user is no longer a principal.
     #[serde(skip)]
     pub is_void: bool,
+    #[serde(default, skip_serializing_if = "Origin::is_generated")]
+    origin: Origin,
 }
 
 fn is_none(member: &u64) -> bool {
@@ -81,10 +85,6 @@ const PRINCIPALS_PER_PAGE: u32 = 1_000;
 
 fn invalid(text: String) -> ClientError {
     ClientError::Master(MasterError::InvalidArgument(text))
-}
-
-fn is_id(id: &str) -> bool {
-    (8..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// A key, and its scope if it has one.
@@ -122,8 +122,16 @@ impl Keys {
         groups: &[String],
         scope: Option<&Scope>,
     ) -> cairn_client::Result<AccessKey> {
+        let random = |length| random_string(length).map_err(|error| ClientError::Timeout(error.to_string()));
+        let key = AccessKey::new(random(20)?, random(40)?, user, groups, Origin::Generated);
+        self.add(key, scope).await
+    }
+
+    /// Stores a new key, and returns it with the groups that it gets.
+    async fn add(&self, mut key: AccessKey, scope: Option<&Scope>) -> cairn_client::Result<AccessKey> {
+        let user = &key.user;
         scope.map_or(Ok(()), Scope::validate).map_err(invalid)?;
-        if user.is_empty() || groups.iter().any(String::is_empty) {
+        if user.is_empty() || key.groups.iter().any(String::is_empty) {
             return Err(invalid("the user name and group names must not be empty".into()));
         }
         if user == NOBODY {
@@ -136,23 +144,18 @@ impl Keys {
         self.prepare().await?;
         let member = self.member(user).await?;
         let is_closed = self.cluster.is_closed().await?;
-        let groups = match &member {
+        match &member {
             None if is_closed => {
                 return Err(invalid(format!(
                     "{user} has not joined this secure cluster: run `cairn invite {user}`, \
             have the user join, then create the key"
                 )));
             }
-            Some(member) if is_closed => member.groups.clone(),
-            _ => groups.to_vec(),
-        };
-        let random = |length| random_string(length).map_err(|error| ClientError::Timeout(error.to_string()));
-        let id = random(20)?;
-        let secret = random(40)?;
-        let member = member.map_or(0, |member| member.since);
-        let key = AccessKey { id, secret, user: user.into(), groups, member, is_void: false };
-        let path = if scope.is_some() { self.scoped_path(&key.id) } else { self.path(&key.id) };
-        self.write(&path, &key, scope).await?;
+            Some(member) if is_closed => key.groups.clone_from(&member.groups),
+            _ => {}
+        }
+        key.member = member.map_or(0, |member| member.since);
+        self.write_new(&key, scope).await?;
         Ok(key)
     }
 
@@ -166,10 +169,13 @@ impl Keys {
         // Boxed, so that this future is compiled only in this crate.
         Box::pin(async move {
             let mut keys = Vec::new();
+            // A scoped key can also have a reservation in the other directory.
+            let mut seen = BTreeSet::new();
             for directory in [self.directory(), self.scoped_directory()] {
                 for status in entries(&self.cluster, &directory).await? {
-                    if is_id(&status.path)
-                        && let Some(found) = self.read(&status.path).await?
+                    if let Some(id) = id_of(&status.path)
+                        && seen.insert(id.clone())
+                        && let Some(found) = self.read(&id).await?
                     {
                         keys.push((self.validated(&found).await?, found.scope));
                     }
@@ -182,9 +188,10 @@ impl Keys {
     /// Removes the keys that expired long ago.
     pub(crate) async fn remove_expired(&self) -> cairn_client::Result<()> {
         for status in entries(&self.cluster, &self.scoped_directory()).await? {
-            let scope = self.read(&status.path).await?.and_then(|found| found.scope);
+            let Some(id) = id_of(&status.path) else { continue };
+            let scope = self.read(&id).await?.and_then(|found| found.scope);
             if scope.is_some_and(|scope| scope.has_expired(now_ms().saturating_sub(EXPIRED_KEY_TTL_MS))) {
-                purge(&self.cluster, &self.scoped_path(&status.path), PurgeScope::Entry).await?;
+                purge(&self.cluster, &self.scoped_path(&id), PurgeScope::Entry).await?;
             }
         }
         Ok(())
@@ -231,10 +238,8 @@ impl Keys {
 
     /// Revokes a key. Gateways may accept it from their caches for a few more seconds.
     pub async fn revoke(&self, id: &str) -> cairn_client::Result<()> {
-        for path in [self.path(id), self.scoped_path(id)] {
-            if is_id(id) && purge(&self.cluster, &path, PurgeScope::Entry).await? {
-                return Ok(());
-            }
+        if is_id(id) && self.remove(id).await? {
+            return Ok(());
         }
         Err(invalid(format!("there is no access key {id:?}; list the keys with `cairn admin s3-key list`")))
     }
@@ -311,6 +316,18 @@ impl Keys {
 }
 
 impl AccessKey {
+    fn new(id: String, secret: String, user: &str, groups: &[String], origin: Origin) -> AccessKey {
+        AccessKey {
+            id,
+            secret,
+            user: user.into(),
+            groups: groups.to_vec(),
+            member: 0,
+            is_void: false,
+            origin,
+        }
+    }
+
     pub(crate) fn identity(&self) -> Identity {
         Identity { user: self.user.clone(), groups: self.groups.clone() }
     }

@@ -13,12 +13,16 @@ use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use cairn_core_types::access::acl::STICKY;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessKey, Keys, invalid, is_id};
+use super::supplied::is_id;
+use super::{AccessKey, Keys, invalid};
 use crate::access::scope::Scope;
 use crate::buckets;
 use crate::errors::{if_exists, is_missing};
+use crate::names::Root;
 use crate::store::{PurgeScope, make_internal_directory, purge};
 
+const DIRECTORY: &str = "keys";
+const SCOPED_DIRECTORY: &str = "scoped-keys";
 /// The maximum number of attempts to read a key that is being rewritten.
 const ATTEMPTS: usize = 8;
 /// The maximum size of a key file written by an earlier release.
@@ -46,6 +50,18 @@ pub(super) struct StoredKey {
     pub(super) key: AccessKey,
     pub(super) scope: Option<Scope>,
     pub(super) status: FileStatus,
+}
+
+/// Returns the name of a key's file. A comma, which no id has, stands for each dot, so that no id is taken for
+/// `.snapshot` or for a temporary file, which every gateway would remove.
+fn file_name(id: &str) -> String {
+    id.replace('.', ",")
+}
+
+/// Returns the id of the key that a file with this name holds.
+pub(super) fn id_of(name: &str) -> Option<String> {
+    let id = name.replace(',', ".");
+    (is_id(&id) && file_name(&id) == name).then_some(id)
 }
 
 fn serialize_key(key: &AccessKey, scope: Option<&Scope>) -> String {
@@ -99,6 +115,14 @@ fn check_directory(path: &str, status: &FileStatus) -> cairn_client::Result<()> 
 type Check = fn(&str, &FileStatus) -> cairn_client::Result<()>;
 
 impl Keys {
+    /// Whether `path` is in a key directory, for any root of the gateways.
+    pub fn is_key_path(path: &str) -> bool {
+        let root = Root::new("/");
+        [DIRECTORY, SCOPED_DIRECTORY]
+            .iter()
+            .any(|name| crate::store::parent(path).ends_with(&root.internal(name)))
+    }
+
     /// The directories from `/` to the gateway's root.
     fn ancestors(&self) -> Vec<String> {
         let internal_directory = self.internal_directory();
@@ -155,19 +179,19 @@ impl Keys {
     }
 
     pub(super) fn directory(&self) -> String {
-        self.root.internal("keys")
+        self.root.internal(DIRECTORY)
     }
 
     pub(super) fn scoped_directory(&self) -> String {
-        self.root.internal("scoped-keys")
+        self.root.internal(SCOPED_DIRECTORY)
     }
 
     pub(super) fn scoped_path(&self, id: &str) -> String {
-        format!("{}/{id}", self.scoped_directory())
+        format!("{}/{}", self.scoped_directory(), file_name(id))
     }
 
     pub(super) fn path(&self, id: &str) -> String {
-        format!("{}/{id}", self.directory())
+        format!("{}/{}", self.directory(), file_name(id))
     }
 
     /// Creates the key directory and its ancestors if necessary. Fails if a user other than root could have
@@ -192,7 +216,9 @@ impl Keys {
         }
         let mut listing = self.cluster.list(self.directory());
         while let Some(page) = listing.next_page().await? {
-            page.iter().try_for_each(|status| check_root_only(&self.path(&status.path), status))?;
+            for status in &page {
+                check_root_only(&format!("{}/{}", self.directory(), status.path), status)?;
+            }
         }
         Ok(())
     }
@@ -204,15 +230,33 @@ impl Keys {
         Ok(())
     }
 
-    pub(super) async fn write(
-        &self,
-        path: &str,
-        key: &AccessKey,
-        scope: Option<&Scope>,
-    ) -> cairn_client::Result<()> {
-        let file = self.cluster.create(path).replace(true).mode(0o600).await?;
-        file.close().await?;
-        self.cluster.publish(path, path, Replaces::Anything, serialize_key(key, scope)).await.map(drop)
+    /// Stores a key, or fails with [`MasterError::AlreadyExists`] if its id is in use.
+    ///
+    /// No single request can check both directories. So keys of both kinds begin as a file without metadata
+    /// in the directory for unscoped keys, which only one client can create, and which reserves the id.
+    pub(super) async fn write_new(&self, key: &AccessKey, scope: Option<&Scope>) -> cairn_client::Result<()> {
+        let path = self.path(&key.id);
+        let scoped_path = self.scoped_path(&key.id);
+        let reservation = self.cluster.create(&path).replace(false).mode(0o600).await?.close().await?;
+        if if_exists(self.cluster.stat(&scoped_path).await)?.is_some() {
+            purge(&self.cluster, &path, PurgeScope::Entry).await?;
+            return Err(MasterError::AlreadyExists(scoped_path).into());
+        }
+        let metadata = serialize_key(key, scope);
+        match scope {
+            None => self.cluster.publish(&path, &path, Replaces::File(reservation.id), metadata).await?,
+            Some(_) => self.cluster.publish(&path, &scoped_path, Replaces::Nothing, metadata).await?,
+        };
+        Ok(())
+    }
+
+    /// Removes a key and any reservation of its id. Returns whether there was either.
+    pub(super) async fn remove(&self, id: &str) -> cairn_client::Result<bool> {
+        let mut has_removed = false;
+        for path in [self.path(id), self.scoped_path(id)] {
+            has_removed |= purge(&self.cluster, &path, PurgeScope::Entry).await?;
+        }
+        Ok(has_removed)
     }
 
     /// Reads a key of either kind.
@@ -274,11 +318,11 @@ impl Keys {
         while let Some(page) = listing.next_page().await? {
             for name in page.iter().map(|status| &*status.path) {
                 let is_leftover =
-                    TEMP_SUFFIXES.iter().any(|suffix| name.strip_suffix(suffix).is_some_and(is_id));
+                    TEMP_SUFFIXES.iter().any(|suffix| name.strip_suffix(suffix).and_then(id_of).is_some());
                 if is_leftover {
-                    purge(&self.cluster, &self.path(name), PurgeScope::Entry).await?;
-                } else if is_id(name)
-                    && let Some((key, old)) = self.read_unscoped(name).await?
+                    purge(&self.cluster, &format!("{}/{name}", self.directory()), PurgeScope::Entry).await?;
+                } else if let Some(id) = id_of(name)
+                    && let Some((key, old)) = self.read_unscoped(&id).await?
                     && old.length > 0
                 {
                     self.replace(&key, &old).await?;
@@ -291,7 +335,7 @@ impl Keys {
     async fn replace(&self, key: &AccessKey, old: &FileStatus) -> cairn_client::Result<()> {
         let path = self.path(&key.id);
         let [new, old_copy] = TEMP_SUFFIXES.map(|suffix| format!("{path}{suffix}"));
-        self.write(&new, key, None).await?;
+        self.cluster.create(&new).replace(true).mode(0o600).await?.close().await?;
         self.cluster.publish(&new, &path, Replaces::File(old.id), text(key)).await?;
         // The replaced file is the newest trash entry for this path, unless the key was revoked concurrently.
         while if_exists(self.cluster.restore(&path, None, Some(old_copy.clone())).await)?.is_some() {
