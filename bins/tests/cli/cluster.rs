@@ -129,7 +129,13 @@ impl Dev {
 
     /// Starts a cluster on the existing contents of `home`, with additional options.
     pub(crate) fn start_with(home: TempDir, options: &[&str]) -> Dev {
+        Dev::start_with_variables(home, options, &[])
+    }
+
+    /// Like `start_with`, with these environment variables.
+    pub(crate) fn start_with_variables(home: TempDir, options: &[&str], variables: &[(&str, &str)]) -> Dev {
         let mut command = command(CAIRN, home.path());
+        command.envs(variables.iter().copied());
         command.args(["dev", "--json", "--listen", "127.0.0.1:0"]).args(options);
         let log = File::options().create(true).append(true).open(home.path().join("dev.log"));
         command.stdout(Stdio::piped()).stderr(log.expect("log"));

@@ -1,6 +1,8 @@
 //! `cairn dev`: runs a whole cluster in this process, on real sockets and disks, for experiments and
 //! development.
 
+mod gateway;
+
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,7 @@ use cairn_common::exit::usage;
 use cairn_common::mount::{mount_cluster_at, resolve_mount_point};
 use cairn_common::output::Output;
 use cairn_core::config::{ChunkserverConfig, MasterConfig};
-use cairn_gateway::{AccessKey, Gateway, GatewayOptions};
+use cairn_gateway::Gateway;
 use cairn_mount::{MountOptions, Mounted};
 use cairn_trust::Identity;
 use clap::Args;
@@ -18,9 +20,9 @@ use runtime_real::client::Cluster;
 use runtime_real::config::{ChunkserverOptions, ClientOptions, MasterOptions};
 use runtime_real::daemon::{ChunkserverDaemon, Handle, StartError};
 use serde_json::json;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::gateway::{DevGateway, GatewayPlan};
 use crate::secure::{self, ClusterAccess, SecureBootstrap};
 
 /// The file that lists the master addresses, if there are several masters.
@@ -51,9 +53,14 @@ pub struct DevArgs {
     /// Run a secure cluster (mutual TLS), and join it as root.
     #[arg(long = "secure", visible_alias = "closed")]
     secure: bool,
-    /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1.
+    /// Also run an S3 gateway, at ADDR or on a free port of 127.0.0.1. Its key is $CAIRN_S3_ACCESS_KEY with
+    /// $CAIRN_S3_SECRET_KEY, or else a random one.
     #[arg(long, value_name = "ADDR", num_args = 0..=1, default_missing_value = "127.0.0.1:0")]
     s3: Option<String>,
+    /// Create this bucket unless it exists.
+    #[arg(long = "bucket", value_name = "NAME[,NAME…]", value_delimiter = ',', requires = "s3")]
+    #[arg(value_parser = Gateway::parse_bucket_name)]
+    buckets: Vec<String>,
     /// Also mount the cluster at DIR, which must exist.
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
@@ -66,6 +73,7 @@ pub type Launcher = fn(MasterOptions) -> LocalBoxFuture<'static, Result<Handle, 
 pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<()> {
     cairn_node::panics::exit_on_panic();
     runtime_real::log::init(runtime_real::log::LogFormat::Text, "warn,s3s=off,fuser=error").map_err(usage)?;
+    let plan = args.s3.as_deref().map(|listen| GatewayPlan::new(listen, &args.buckets)).transpose()?;
     let temporary =
         args.ephemeral.then(|| tempfile::Builder::new().prefix("cairn-dev-").tempdir()).transpose()?;
     let dir = match (&temporary, &args.dir) {
@@ -86,7 +94,7 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         biased;
         _ = interrupt.recv() => None,
         _ = terminate.recv() => None,
-        failure = serve(out, &dir, &args, launch, &mut cluster) => Some(failure),
+        failure = serve(out, &dir, &args, plan, launch, &mut cluster) => Some(failure),
     };
     if let Some(Running { masters, servers, s3, mount }) = cluster {
         if let Some((mount_point, mounted)) = mount
@@ -94,8 +102,8 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
         {
             out.print_error(&format!("{}: {reason}", mount_point.display()));
         }
-        if let Some((gateway, _)) = s3 {
-            gateway.shutdown().await;
+        if let Some(s3) = s3 {
+            s3.shutdown().await;
         }
         for server in servers {
             server.shutdown().await;
@@ -117,7 +125,7 @@ pub(crate) async fn run(out: Output, args: DevArgs, launch: Launcher) -> Result<
 struct Running {
     masters: Vec<Handle>,
     servers: Vec<Handle>,
-    s3: Option<(Gateway, AccessKey)>,
+    s3: Option<DevGateway>,
     mount: Option<(PathBuf, Mounted)>,
 }
 
@@ -136,19 +144,26 @@ async fn serve(
     out: Output,
     dir: &Path,
     args: &DevArgs,
+    plan: Option<GatewayPlan>,
     launch: Launcher,
     cluster: &mut Option<Running>,
 ) -> anyhow::Error {
     let cluster = cluster.insert(Running::default());
-    match start_cluster(cluster, dir, args, launch).await.and_then(|()| print_banner(out, dir, args, cluster))
-    {
+    let started = start_cluster(cluster, dir, args, plan, launch).await;
+    match started.and_then(|()| print_banner(out, dir, args, cluster)) {
         Ok(()) => usage(first_failure(cluster).await),
         Err(error) => error,
     }
 }
 
 /// Starts the masters and chunkservers, and waits until every chunkserver can accept chunks.
-async fn start_cluster(cluster: &mut Running, dir: &Path, args: &DevArgs, launch: Launcher) -> Result<()> {
+async fn start_cluster(
+    cluster: &mut Running,
+    dir: &Path,
+    args: &DevArgs,
+    plan: Option<GatewayPlan>,
+    launch: Launcher,
+) -> Result<()> {
     let mut saved_masters = load_saved_masters(dir)?;
     if let Some(first) = saved_masters.first_mut()
         && !args.listen.ends_with(":0")
@@ -209,8 +224,8 @@ async fn start_cluster(cluster: &mut Running, dir: &Path, args: &DevArgs, launch
         anyhow::Ok(())
     };
     unless_failed(cluster, registered).await?;
-    if let Some(listen) = &args.s3 {
-        cluster.s3 = Some(serve_s3(client.with_identity(cairn_common::root()), listen).await?);
+    if let Some(plan) = plan {
+        cluster.s3 = Some(plan.start(client.with_identity(cairn_common::root())).await?);
     }
     if let Some(mount_point) = &args.mount {
         cluster.mount = Some(mount_cluster(&client, mount_point).await?);
@@ -224,21 +239,6 @@ async fn mount_cluster(cluster: &Cluster, mount_point: &Path) -> Result<(PathBuf
     let options = MountOptions { source: "dev/".to_owned(), ..MountOptions::default() };
     let mounted = mount_cluster_at(cluster, &mount_point, options).await?;
     Ok((mount_point, mounted))
-}
-
-/// Starts the S3 gateway. The access key is created on the first start and then reused.
-async fn serve_s3(cluster: Cluster, listen: &str) -> Result<(Gateway, AccessKey)> {
-    let bind_error = |error| usage(format!("--s3 {listen}: {error}"));
-    let listener = TcpListener::bind(listen).await.map_err(bind_error)?;
-    let gateway =
-        Gateway::start(listener, GatewayOptions { cluster, root: "/".into(), origins: Vec::new() }).await?;
-    let user = runtime_real::client::current_identity();
-    let existing_key = gateway.keys().list().await?.into_iter().find(|key| key.user == user.user);
-    let key = match existing_key {
-        Some(key) => key,
-        None => gateway.keys().create(&user.user, &user.groups).await?,
-    };
-    Ok((gateway, key))
 }
 
 /// Returns the master addresses of an existing cluster. They must not change, because the masters find each
@@ -468,19 +468,8 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
         export.push_str("  export CAIRN_IDENTITY=none\n");
     }
     let data_fate = if args.ephemeral { "the data is then deleted" } else { "the data is kept" };
-    if let Some((gateway, key)) = s3 {
-        let endpoint = format!("http://{}", gateway.address());
-        let id = &key.id;
-        let secret = &key.secret;
-        text.push_str(&format!(
-            "  S3             {endpoint}\n\nFor aws-cli, and programs that read its variables:\n  export AWS_ENDPOINT_URL={endpoint} \
-             AWS_ACCESS_KEY_ID={id} AWS_SECRET_ACCESS_KEY={secret} AWS_DEFAULT_REGION=us-east-1\n  aws s3 mb s3://first && aws s3 cp \
-             README.md s3://first/ && {program} ls /first\nFor Python, with these variables and `pip install pandas s3fs pyarrow`:\n  \
-             python3 -c 'import pandas, s3fs; s3fs.S3FileSystem().makedirs(\"tables\", exist_ok=True); \
-             pandas.DataFrame({{\"n\": [1, 2]}}).to_parquet(\"s3://tables/n.parquet\"); \
-             print(pandas.read_parquet(\"s3://tables/n.parquet\"))'\nFor rclone:\n  rclone lsd \
-             ':s3,provider=Other,endpoint=\"{endpoint}\",access_key_id={id},secret_access_key={secret}:'\n"
-        ));
+    if let Some(s3) = s3 {
+        text.push_str(&s3.banner(&program));
     }
     if let Some((mount_point, _)) = mount {
         text.push_str(&format!(
@@ -504,9 +493,7 @@ fn print_banner(out: Output, dir: &Path, args: &DevArgs, cluster: &Running) -> R
         "chunkservers": server_addresses, "chunkservers_http": servers.iter().map(http).collect::<Vec<_>>(),
         "mount": mount.as_ref().map(|(mount_point, _)| mount_point.display().to_string()),
         "identity": args.secure.then(|| dir.join(IDENTITY_FILE)),
-        "s3": s3.as_ref().map(|(gateway, key)| json!({
-            "endpoint": format!("http://{}", gateway.address()), "access_key": key.id, "secret_key": key.secret,
-        })),
+        "s3": s3.as_ref().map(DevGateway::json),
     });
     out.print_result(&text, &value)
 }

@@ -42,7 +42,7 @@ use crate::names::{
     trash,
 };
 use crate::operate::{
-    df, doctor, drain, fsck, keys, masters, principals, quota, recover_log, restore, stats, status,
+    df, doctor, drain, fsck, health, keys, masters, principals, quota, recover_log, restore, stats, status,
 };
 use crate::waiting::{report_unresponsive_master, report_waits};
 
@@ -246,6 +246,7 @@ async fn client_command(
         Command::Df(args) => df::df(cluster, out, args).await,
         Command::Compact(args) => operate::space::compact(cluster, out, args).await,
         Command::Status(args) => status::status(cluster, out, args, timeout).await,
+        Command::Health(args) => health::health(cluster, out, args, timeout).await,
         Command::Drain(args) => drain::drain(cluster, out, args, timeout).await,
         Command::Admin(AdminCommand::Masters { command }) => {
             masters::masters(cluster, out, command, timeout).await

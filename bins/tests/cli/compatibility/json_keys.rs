@@ -143,6 +143,9 @@ fn released_json_keys_are_still_printed_with_their_types() {
     facts.run(&cluster, &["admin s3-key list"]);
     let id = key.json()[0]["access_key"].as_str().unwrap().to_owned();
     facts.add("admin s3-key revoke", &cluster.cairn(&["--json", "admin", "s3-key", "revoke", &id]));
+    let import = ["--json", "admin", "s3-key", "import", "ann"];
+    facts.add("admin s3-key import", &cluster.cairn_with(&import, b"ann-app\nher own secret\n"));
+    facts.add("health", &cluster.cairn(&["--json", "health"]));
     facts.add("drain", &cluster.cairn(&["--json", "drain", "--cancel", cluster.servers[0].address()]));
     facts.add("cairn-master audit", &cluster.run(MASTER, &["audit", "--json", "master"]));
 

@@ -6,6 +6,7 @@ mod crashes;
 mod doctor;
 mod drain;
 mod feeds;
+mod health;
 mod hung_disks;
 mod inspect;
 mod invitations;

@@ -1,5 +1,8 @@
 //! Access keys: the permissions that they grant, and the directory that stores them.
 
+mod dev;
+mod imported;
+
 use cairn_gateway::Keys;
 
 use super::*;

@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Browse and organize", &["ls", "find", "stat", "du", "checksum", "sha256sum", "mkdir", "touch", "mv", "rm", "restore", "trash"]),
     ("Share", &["chmod", "chown", "getfacl", "setfacl", "quota"]),
     ("Protect and follow data", &["class", "snapshot", "mirror", "feed", "watch"]),
-    ("Operate a cluster", &["status", "stats", "df", "fsck", "doctor", "drain", "compact", "admin"]),
+    ("Operate a cluster", &["status", "health", "stats", "df", "fsck", "doctor", "drain", "compact", "admin"]),
     ("Control access", &["join", "invite", "members", "revoke"]),
     ("Test", &["bench", "chaos"]),
 ];

@@ -4,6 +4,7 @@ mod class;
 mod comparison;
 mod copy;
 mod feed;
+mod health;
 pub(crate) mod help;
 mod logs;
 mod mirror;
@@ -27,6 +28,7 @@ use clap::{Args, Parser, Subcommand};
 pub(crate) use class::ClassCommand;
 pub(crate) use copy::{CatArgs, ConcatArgs, CpArgs, GetArgs, HeadArgs, PutArgs, SyncArgs};
 pub(crate) use feed::{FeedCommand, WatchArgs};
+pub(crate) use health::HealthArgs;
 pub(crate) use logs::{AppendArgs, TailArgs, TailStart};
 pub(crate) use mirror::{MirrorCommand, MirrorPair, MirrorRunArgs};
 pub(crate) use mode::Mode;
@@ -39,7 +41,7 @@ pub(crate) use operate::{
     AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, RecoverLogArgs, StatsArgs, StatusArgs,
 };
 pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
-pub(crate) use s3::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
+pub(crate) use s3::{KeyOwner, LifecycleArgs, NewKeyArgs, PublicArgs, S3KeyCommand, ScopeArgs};
 pub(crate) use sharing::{Entries, GetfaclArgs, QuotaCommand, SetfaclArgs};
 pub(crate) use snapshot::SnapshotCommand;
 pub(crate) use values::Paths;
@@ -180,6 +182,11 @@ pub(crate) enum Command {
     Compact(CompactArgs),
     /// Show the health of the cluster: servers, chunks, repairs and the operation log.
     Status(StatusArgs),
+    /// Wait until the cluster, an S3 gateway and its buckets can be used; for health checks.
+    ///
+    /// Waits for at most `--timeout`, by default 20 seconds. Exits with 0 when all are ready, and with 4 and
+    /// the reason otherwise.
+    Health(HealthArgs),
     /// Show live throughput, chunkserver and space statistics.
     Stats(StatsArgs),
     /// Move all chunks off a chunkserver, so that it can be removed.

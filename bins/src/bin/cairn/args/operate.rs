@@ -103,7 +103,7 @@ pub(crate) enum AdminCommand {
     /// only lost or unreachable replicas hold are discarded permanently, so first start every chunkserver
     /// that can return. `cairn status` lists the logs that need this. Only root may run it.
     RecoverLog(RecoverLogArgs),
-    /// Create, list and revoke S3 access keys.
+    /// Create, import, list and revoke S3 access keys.
     S3Key {
         #[command(subcommand)]
         command: S3KeyCommand,

@@ -34,17 +34,25 @@ pub(crate) struct KeyOwner {
     pub(crate) owner_groups: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct NewKeyArgs {
+    #[command(flatten)]
+    pub(crate) owner: KeyOwner,
+    #[command(flatten)]
+    pub(crate) scope: ScopeArgs,
+    #[command(flatten)]
+    pub(crate) root: RootArgs,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum S3KeyCommand {
     /// Create an access key and print it. The secret is shown only once.
-    Create {
-        #[command(flatten)]
-        owner: KeyOwner,
-        #[command(flatten)]
-        scope: ScopeArgs,
-        #[command(flatten)]
-        root: RootArgs,
-    },
+    Create(NewKeyArgs),
+    /// Import an access key of another S3 server from standard input.
+    ///
+    /// The input is two lines, the id and then the secret, or the CSV file that AWS offers for a new key. An
+    /// existing key is never replaced.
+    Import(NewKeyArgs),
     /// List access keys.
     List {
         #[command(flatten)]

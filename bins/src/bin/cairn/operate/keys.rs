@@ -1,15 +1,16 @@
 //! `cairn admin s3-key`, `s3-public` and `s3-lifecycle`: manage the S3 gateways.
 
 use anyhow::Result;
-use cairn_common::exit::usage;
+use cairn_common::exit::{Exit, usage};
 use cairn_common::now_ms;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
 use cairn_gateway::{AccessKey, Due, Keys, Lifecycle, Pass, Right, Scope, set_public};
-use runtime_real::client::{Cluster, UnixMs};
+use runtime_real::client::{ClientError, Cluster, MasterError, UnixMs};
 use serde_json::{Value, json};
 
-use crate::args::{LifecycleArgs, PublicArgs, S3KeyCommand, ScopeArgs};
+use super::key_input::{self, KeyInput};
+use crate::args::{KeyOwner, LifecycleArgs, NewKeyArgs, PublicArgs, S3KeyCommand, ScopeArgs};
 
 fn scope_of(args: ScopeArgs) -> Result<Option<Scope>> {
     if args.allow.is_empty() && args.expires.is_none() {
@@ -30,30 +31,59 @@ fn scope_text(scope: &Scope) -> String {
     format!("{}{}{}", rights.join(","), location.unwrap_or_default(), expiry.unwrap_or_default())
 }
 
+async fn groups_of(cluster: &Cluster, owner: &KeyOwner) -> Result<Vec<String>> {
+    let user = &owner.owner;
+    if owner.owner_groups.is_empty() {
+        return Ok(vec![user.clone()]);
+    }
+    if cluster.is_closed().await? {
+        return Err(usage(format!(
+            "--group: in a secure cluster, a key has the groups of its user {user}; change them with \
+            `cairn invite {user} --groups …`"
+        )));
+    }
+    Ok(owner.owner_groups.clone())
+}
+
+async fn create(cluster: &Cluster, out: Output, args: NewKeyArgs) -> Result<()> {
+    let scope = scope_of(args.scope)?;
+    let groups = groups_of(cluster, &args.owner).await?;
+    let keys = Keys::new(cluster.clone(), &args.root.root);
+    let key = keys.create_scoped(&args.owner.owner, &groups, scope.as_ref()).await?;
+    print_warnings(&keys, out).await?;
+    let text = format!("export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
+    let value = json!({
+        "access_key": key.id, "secret_key": key.secret, "user": key.user, "groups": key.groups,
+        "scope": scope,
+    });
+    out.print_result(&text, &value)
+}
+
+async fn import(cluster: &Cluster, out: Output, args: NewKeyArgs) -> Result<()> {
+    let scope = scope_of(args.scope)?;
+    let KeyInput { id, secret } = key_input::read().await?;
+    let groups = groups_of(cluster, &args.owner).await?;
+    let keys = Keys::new(cluster.clone(), &args.root.root);
+    let key = match keys.import(&id, &secret, &args.owner.owner, &groups, scope.as_ref()).await {
+        Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
+            return Err(Exit::Refused.because(format!(
+                "access key {id} already exists, or another import of it has not finished; to replace it, first \
+                 remove it with `cairn admin s3-key revoke`"
+            )));
+        }
+        imported => imported?,
+    };
+    print_warnings(&keys, out).await?;
+    out.print_result(
+        &format!("Imported access key {id} for {}.", escaped(&key.user)),
+        &json!({ "access_key": id, "user": key.user, "groups": key.groups, "scope": scope }),
+    )
+}
+
 pub(crate) async fn keys(cluster: &Cluster, out: Output, command: S3KeyCommand) -> Result<()> {
     match command {
-        S3KeyCommand::Create { owner, scope, root } => {
-            let scope = scope_of(scope)?;
-            if !owner.owner_groups.is_empty() && cluster.is_closed().await? {
-                let user = &owner.owner;
-                return Err(usage(format!(
-                    "--group: in a secure cluster, a key has the groups of its user {user}; change them with \
-            `cairn invite {user} --groups …`"
-                )));
-            }
-            let groups =
-                if owner.owner_groups.is_empty() { vec![owner.owner.clone()] } else { owner.owner_groups };
-            let keys = Keys::new(cluster.clone(), &root.root);
-            let key = keys.create_scoped(&owner.owner, &groups, scope.as_ref()).await?;
-            print_warnings(&keys, out).await?;
-            let text =
-                format!("export AWS_ACCESS_KEY_ID={}\nexport AWS_SECRET_ACCESS_KEY={}", key.id, key.secret);
-            let value = json!({
-                "access_key": key.id, "secret_key": key.secret, "user": key.user, "groups": key.groups,
-                "scope": scope,
-            });
-            out.print_result(&text, &value)
-        }
+        S3KeyCommand::Create(args) => create(cluster, out, args).await,
+        S3KeyCommand::Import(args) => import(cluster, out, args).await,
         S3KeyCommand::List { root } => {
             let keys = Keys::new(cluster.clone(), &root.root);
             print_warnings(&keys, out).await?;

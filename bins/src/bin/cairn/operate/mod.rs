@@ -6,6 +6,8 @@ pub(crate) mod doctor;
 pub(crate) mod drain;
 pub(crate) mod feed;
 pub(crate) mod fsck;
+pub(crate) mod health;
+mod key_input;
 pub(crate) mod keys;
 pub(crate) mod masters;
 pub(crate) mod mirror;
