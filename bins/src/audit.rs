@@ -86,7 +86,10 @@ fn event_of_change(command: &Command) -> Result<Option<Event>> {
 
 /// Removes object metadata, in which S3 gateways store their users' secret keys.
 fn redacted(mut change: Change) -> Change {
-    if let Change::Publish { notes, .. } | Change::PublishNew { notes, .. } = &mut change {
+    if let Change::Publish { notes, .. }
+    | Change::PublishNew { notes, .. }
+    | Change::PublishLocked { notes, .. } = &mut change
+    {
         *notes = "(redacted)".to_owned();
     }
     if let Change::Edit { edits, .. } = &mut change {

@@ -2065,6 +2065,272 @@ pub struct LostFiles {
     #[prost(uint64, optional, tag = "2")]
     pub next: ::core::option::Option<u64>,
 }
+/// Requires root and feature level 9. In this and the next requests, `path` is the directory of a bucket, and
+/// the version id `null` is 0.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetVersioningRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub action: ::core::option::Option<VersioningAction>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersioningAction {
+    #[prost(oneof = "versioning_action::Body", tags = "1, 2, 3, 4, 5")]
+    pub body: ::core::option::Option<versioning_action::Body>,
+}
+/// Nested message and enum types in `VersioningAction`.
+pub mod versioning_action {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetObjectLock {
+        #[prost(message, optional, tag = "1")]
+        pub default_retention: ::core::option::Option<super::DefaultRetention>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct LimitCompliance {
+        #[prost(uint64, tag = "1")]
+        pub max_ms: u64,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Enable(super::Empty),
+        #[prost(message, tag = "2")]
+        Suspend(super::Empty),
+        /// Moves the history to the trash.
+        #[prost(message, tag = "3")]
+        TurnOff(super::Empty),
+        #[prost(message, tag = "4")]
+        SetObjectLock(SetObjectLock),
+        #[prost(message, tag = "5")]
+        LimitCompliance(LimitCompliance),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Versioning {
+    #[prost(bool, tag = "1")]
+    pub is_suspended: bool,
+    #[prost(bool, tag = "2")]
+    pub has_object_lock: bool,
+    #[prost(message, optional, tag = "3")]
+    pub default_retention: ::core::option::Option<DefaultRetention>,
+    /// How far ahead a compliance retention may end.
+    #[prost(uint64, tag = "4")]
+    pub max_compliance_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DefaultRetention {
+    #[prost(enumeration = "RetentionMode", tag = "1")]
+    pub mode: i32,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    #[prost(enumeration = "RetentionUnit", tag = "3")]
+    pub unit: i32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retention {
+    #[prost(enumeration = "RetentionMode", tag = "1")]
+    pub mode: i32,
+    /// Milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub until: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectLock {
+    #[prost(message, optional, tag = "1")]
+    pub retention: ::core::option::Option<Retention>,
+    #[prost(bool, tag = "2")]
+    pub has_legal_hold: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectVersion {
+    /// The version id, unless that is `null`.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(bool, tag = "2")]
+    pub is_null: bool,
+    #[prost(bool, tag = "3")]
+    pub is_marker: bool,
+    #[prost(message, optional, tag = "4")]
+    pub lock: ::core::option::Option<ObjectLock>,
+    /// Only ListVersions and StatVersion set it.
+    #[prost(bool, tag = "5")]
+    pub is_latest: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeVersionsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// At most 1,000. Each succeeds or fails by itself.
+    #[prost(message, repeated, tag = "3")]
+    pub changes: ::prost::alloc::vec::Vec<VersionChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionChange {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub action: ::core::option::Option<VersionAction>,
+}
+/// All but `delete` require root.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionAction {
+    #[prost(oneof = "version_action::Body", tags = "1, 2, 3, 4")]
+    pub body: ::core::option::Option<version_action::Body>,
+}
+/// Nested message and enum types in `VersionAction`.
+pub mod version_action {
+    /// Adds a delete marker.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Delete {
+        /// The content id that the current version must have.
+        #[prost(uint64, optional, tag = "1")]
+        pub only: ::core::option::Option<u64>,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Remove {
+        #[prost(uint64, tag = "1")]
+        pub version: u64,
+        #[prost(enumeration = "super::RemoveIf", tag = "2")]
+        pub condition: i32,
+        #[prost(bool, tag = "3")]
+        pub bypasses_governance: bool,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetRetention {
+        #[prost(uint64, tag = "1")]
+        pub version: u64,
+        #[prost(message, optional, tag = "2")]
+        pub retention: ::core::option::Option<super::Retention>,
+        #[prost(bool, tag = "3")]
+        pub bypasses_governance: bool,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct SetLegalHold {
+        #[prost(uint64, tag = "1")]
+        pub version: u64,
+        #[prost(bool, tag = "2")]
+        pub is_on: bool,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Delete(Delete),
+        #[prost(message, tag = "2")]
+        Remove(Remove),
+        #[prost(message, tag = "3")]
+        SetRetention(SetRetention),
+        #[prost(message, tag = "4")]
+        SetLegalHold(SetLegalHold),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeVersionsReply {
+    #[prost(oneof = "change_versions_reply::Outcome", tags = "1, 15")]
+    pub outcome: ::core::option::Option<change_versions_reply::Outcome>,
+}
+/// Nested message and enum types in `ChangeVersionsReply`.
+pub mod change_versions_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        VersionsChanged(super::VersionOutcomes),
+        #[prost(message, tag = "15")]
+        Error(super::MasterError),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VersionOutcomes {
+    #[prost(message, repeated, tag = "1")]
+    pub outcomes: ::prost::alloc::vec::Vec<VersionOutcome>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionOutcome {
+    #[prost(oneof = "version_outcome::Body", tags = "1, 2, 3")]
+    pub body: ::core::option::Option<version_outcome::Body>,
+}
+/// Nested message and enum types in `VersionOutcome`.
+pub mod version_outcome {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Done {
+        #[prost(uint64, tag = "1")]
+        pub version: u64,
+        #[prost(bool, tag = "2")]
+        pub is_marker: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Body {
+        #[prost(message, tag = "1")]
+        Done(Done),
+        #[prost(message, tag = "2")]
+        Absent(super::Empty),
+        /// The error omits the path.
+        #[prost(message, tag = "3")]
+        Refused(super::MasterError),
+    }
+}
+/// Requires root. A name has one entry for each version, newest first, and then a directory if keys may continue
+/// below it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVersionsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// Relative to the bucket.
+    #[prost(string, tag = "3")]
+    pub directory: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// Also list the entries of the name `after` that follow this version.
+    #[prost(uint64, optional, tag = "5")]
+    pub after_version: ::core::option::Option<u64>,
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+}
+/// Requires root.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatVersionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    /// Absent for the newest.
+    #[prost(uint64, optional, tag = "4")]
+    pub version: ::core::option::Option<u64>,
+}
+/// PublishNew into a bucket with object lock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PublishLockedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub replaces: ::core::option::Option<Replaces>,
+    #[prost(string, tag = "5")]
+    pub notes: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "6")]
+    pub mode: u32,
+    #[prost(message, optional, tag = "7")]
+    pub lock: ::core::option::Option<ObjectLock>,
+}
+/// Sums the history of the versioned buckets at or below any directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHistoryUsageRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLocatedRequest {
     #[prost(message, optional, tag = "1")]
@@ -3850,6 +4116,12 @@ pub struct FileStatus {
     /// One of them is `security.capability`.
     #[prost(bool, tag = "241")]
     pub has_capability: bool,
+    /// The id and the lock of a file in a versioned bucket. A `null` version may have none.
+    #[prost(message, optional, tag = "320")]
+    pub version: ::core::option::Option<ObjectVersion>,
+    /// Set for a directory that is a versioned bucket.
+    #[prost(message, optional, tag = "321")]
+    pub versioning: ::core::option::Option<Versioning>,
 }
 /// What currently restricts writes to a file. It is absent if nothing does.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3872,6 +4144,9 @@ pub struct WriteAccess {
     /// The file has an exclusive appender or a stream, or the tail of a fenced stream is not sealed yet.
     #[prost(bool, tag = "6")]
     pub has_exclusive_writer: bool,
+    /// The file is in a versioned bucket.
+    #[prost(bool, tag = "7")]
+    pub is_read_only: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pack {
@@ -5305,7 +5580,7 @@ pub struct TokenKey {
 pub struct MasterRequest {
     #[prost(
         oneof = "master_request::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 310, 311, 312, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291, 292"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 310, 311, 312, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 80, 81, 67, 44, 45, 46, 47, 48, 49, 50, 64, 65, 200, 201, 202, 240, 203, 204, 220, 51, 52, 53, 55, 56, 54, 61, 62, 63, 60, 66, 70, 71, 72, 73, 74, 75, 76, 180, 181, 182, 183, 184, 185, 221, 222, 223, 224, 225, 250, 251, 252, 253, 254, 255, 256, 257, 258, 259, 280, 281, 270, 290, 291, 292, 320, 321, 322, 323, 324, 325"
     )]
     pub body: ::core::option::Option<master_request::Body>,
 }
@@ -5533,6 +5808,18 @@ pub mod master_request {
         ListSettings(super::ListSettingsRequest),
         #[prost(message, tag = "292")]
         ListLocated(super::ListLocatedRequest),
+        #[prost(message, tag = "320")]
+        SetVersioning(super::SetVersioningRequest),
+        #[prost(message, tag = "321")]
+        ChangeVersions(super::ChangeVersionsRequest),
+        #[prost(message, tag = "322")]
+        PublishLocked(super::PublishLockedRequest),
+        #[prost(message, tag = "323")]
+        ListVersions(super::ListVersionsRequest),
+        #[prost(message, tag = "324")]
+        StatVersion(super::StatVersionRequest),
+        #[prost(message, tag = "325")]
+        GetHistoryUsage(super::GetHistoryUsageRequest),
     }
 }
 /// Any successful reply.
@@ -5540,7 +5827,7 @@ pub mod master_request {
 pub struct MasterReply {
     #[prost(
         oneof = "master_reply::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 292, 30, 32, 33, 34, 180, 181, 182"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 200, 201, 220, 221, 222, 250, 251, 252, 253, 254, 290, 291, 292, 320, 30, 32, 33, 34, 180, 181, 182"
     )]
     pub body: ::core::option::Option<master_reply::Body>,
 }
@@ -5632,6 +5919,8 @@ pub mod master_reply {
         SettingPaths(super::SettingPaths),
         #[prost(message, tag = "292")]
         LocatedEntries(super::LocatedPage),
+        #[prost(message, tag = "320")]
+        VersionsChanged(super::VersionOutcomes),
         #[prost(message, tag = "30")]
         Users(super::Users),
         #[prost(message, tag = "32")]
@@ -5865,6 +6154,96 @@ impl FeedEventKind {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
+pub enum RetentionMode {
+    Unspecified = 0,
+    Governance = 1,
+    Compliance = 2,
+}
+impl RetentionMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RETENTION_MODE_UNSPECIFIED",
+            Self::Governance => "RETENTION_MODE_GOVERNANCE",
+            Self::Compliance => "RETENTION_MODE_COMPLIANCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RETENTION_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "RETENTION_MODE_GOVERNANCE" => Some(Self::Governance),
+            "RETENTION_MODE_COMPLIANCE" => Some(Self::Compliance),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RetentionUnit {
+    Unspecified = 0,
+    Days = 1,
+    Years = 2,
+}
+impl RetentionUnit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RETENTION_UNIT_UNSPECIFIED",
+            Self::Days => "RETENTION_UNIT_DAYS",
+            Self::Years => "RETENTION_UNIT_YEARS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RETENTION_UNIT_UNSPECIFIED" => Some(Self::Unspecified),
+            "RETENTION_UNIT_DAYS" => Some(Self::Days),
+            "RETENTION_UNIT_YEARS" => Some(Self::Years),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RemoveIf {
+    Unspecified = 0,
+    Always = 1,
+    Noncurrent = 2,
+    LoneMarker = 3,
+}
+impl RemoveIf {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REMOVE_IF_UNSPECIFIED",
+            Self::Always => "REMOVE_IF_ALWAYS",
+            Self::Noncurrent => "REMOVE_IF_NONCURRENT",
+            Self::LoneMarker => "REMOVE_IF_LONE_MARKER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REMOVE_IF_UNSPECIFIED" => Some(Self::Unspecified),
+            "REMOVE_IF_ALWAYS" => Some(Self::Always),
+            "REMOVE_IF_NONCURRENT" => Some(Self::Noncurrent),
+            "REMOVE_IF_LONE_MARKER" => Some(Self::LoneMarker),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
 pub enum StreamOpening {
     Create = 0,
     Replace = 1,
@@ -5950,6 +6329,9 @@ pub enum ErrorReason {
     StandbyDiverged = 18,
     MirrorFenced = 19,
     StandbyIncomplete = 20,
+    VersionLocked = 21,
+    VersioningState = 22,
+    NoObjectLock = 23,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -5977,6 +6359,9 @@ impl ErrorReason {
             Self::StandbyDiverged => "ERROR_REASON_STANDBY_DIVERGED",
             Self::MirrorFenced => "ERROR_REASON_MIRROR_FENCED",
             Self::StandbyIncomplete => "ERROR_REASON_STANDBY_INCOMPLETE",
+            Self::VersionLocked => "ERROR_REASON_VERSION_LOCKED",
+            Self::VersioningState => "ERROR_REASON_VERSIONING_STATE",
+            Self::NoObjectLock => "ERROR_REASON_NO_OBJECT_LOCK",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -6001,6 +6386,9 @@ impl ErrorReason {
             "ERROR_REASON_STANDBY_DIVERGED" => Some(Self::StandbyDiverged),
             "ERROR_REASON_MIRROR_FENCED" => Some(Self::MirrorFenced),
             "ERROR_REASON_STANDBY_INCOMPLETE" => Some(Self::StandbyIncomplete),
+            "ERROR_REASON_VERSION_LOCKED" => Some(Self::VersionLocked),
+            "ERROR_REASON_VERSIONING_STATE" => Some(Self::VersioningState),
+            "ERROR_REASON_NO_OBJECT_LOCK" => Some(Self::NoObjectLock),
             _ => None,
         }
     }

@@ -16,7 +16,7 @@ use crate::wire::{control, frame};
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every decoder of bytes that come from a network or a disk.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     ("frame", frame),
     ("control", control),
     ("log_scan", log_scan),
@@ -33,6 +33,7 @@ pub const TARGETS: [Target; 16] = [
     ("name", crate::name::fuzz),
     ("saved_mount", crate::mount::fuzz_saved_mount),
     ("recording", recording),
+    ("versions", versions),
 ];
 
 pub use crate::access::acl::fuzz::{acl_text, acl_xattr};
@@ -68,6 +69,15 @@ pub fn tokens(input: &[u8]) {
         assert!(bytes == input || tokens.is_empty(), "tokens have a unique encoding");
         assert_eq!(Tokens::from_bytes(&bytes), Some(tokens));
     }
+}
+
+/// Fuzzes the decoders of version ids, and of the attributes of buckets and versions.
+pub fn versions(input: &[u8]) {
+    use crate::message::{ObjectVersion, VersionId, Versioning};
+    assert!(ObjectVersion::decode(input).is_none_or(|version| version.encode() == input));
+    assert!(Versioning::decode(input).is_none_or(|bucket| bucket.encode() == input));
+    let id = core::str::from_utf8(input).ok().and_then(VersionId::of_file_name);
+    assert!(id.is_none_or(|id| id.file_name().as_bytes() == input), "an id has one name");
 }
 
 /// Fuzzes the decoder of control-plane messages.

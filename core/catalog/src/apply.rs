@@ -95,6 +95,7 @@ impl Catalog {
     ) -> Result<MasterReply, MasterError> {
         let plan = self.prepare(change)?;
         self.check_quotas(change, &plan)?;
+        self.check_bucket_has_no_writer(&plan)?;
         // With this number of replicas, the comparison also shows whether the default class has started or
         // ceased to apply.
         let class_of = |catalog: &Catalog, node| catalog.resolve_class(node, u8::MAX).class;
@@ -203,6 +204,10 @@ impl Catalog {
             Plan::SetLifecycle(directory, pause_ms) => self.commit_set_lifecycle(directory, pause_ms),
             Plan::ReportGrowth(files) => self.commit_report_growth(files),
             Plan::Standby(plan) => return self.commit_standby(*plan, at, events),
+            Plan::SetVersioning(plan) => return self.commit_set_versioning(plan, at, events),
+            Plan::ChangeVersions(bucket, plan) => {
+                return self.commit_change_versions(bucket, &plan, at, events);
+            }
             Plan::SetAcl(plan) => return self.commit_set_acl(&plan, at),
             Plan::Mkdir(plan) => self.commit_mkdir(&plan, at),
             Plan::Attributes(plan) => self.commit_requested_attributes(&plan, at),
@@ -240,7 +245,7 @@ impl Catalog {
             Plan::Move(plan) => {
                 return MasterReply::Trashed(self.commit_rename(plan, at).unwrap_or(NO_TRASH_ENTRY));
             }
-            Plan::Publish(plan) => return self.commit_publish(plan, at),
+            Plan::Publish(plan) => return self.commit_publish(plan, at, events),
             Plan::Concat(plan) => return self.commit_concat(&plan, at, events),
             Plan::Delete(plan) => return MasterReply::Trashed(self.commit_discard(&plan, at)),
             Plan::DeleteFiles(plan) => return self.commit_delete_files(&plan, at),

@@ -296,17 +296,29 @@ impl Catalog {
         events.push(Event::ClassSet(id));
     }
 
-    /// Returns the class that applies at `path`, and the path on which it was set.
-    pub fn class_status(&self, identity: &Identity, path: &str) -> Result<ClassStatus, MasterError> {
+    /// Returns the class that applies at `path`, and the path on which it was set. Without a class, new files
+    /// get `default_replicas`.
+    pub fn class_status(
+        &self,
+        identity: &Identity,
+        path: &str,
+        default_replicas: u8,
+    ) -> Result<ClassStatus, MasterError> {
         let (id, node) = self.namespace.find(identity, &Path::parse(path)?)?;
         let own_replicas = node.file().map_or(0, |file| self.classes.original_options(id, file).replication);
         let default_setting = ClassSetting { class: StorageClass::Standard, replicas: own_replicas };
-        Ok(match self.resolve_class(id, own_replicas).class {
-            Some((from, keeping)) => {
-                self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
-            }
-            None => ClassStatus { from: String::new(), keeping: default_setting, cold_after_ms: None },
-        })
+        let is_locked_directory = node.directory().is_some() && self.has_object_lock_at(path);
+        Ok(
+            match self
+                .resolve_class(id, if is_locked_directory { default_replicas } else { own_replicas })
+                .class
+            {
+                Some((from, keeping)) => {
+                    self.class_status_from(from, keeping, self.path_of(from).unwrap_or_default())
+                }
+                None => ClassStatus { from: String::new(), keeping: default_setting, cold_after_ms: None },
+            },
+        )
     }
 
     fn class_status_from(&self, id: FileId, keeping: ClassSetting, from: String) -> ClassStatus {

@@ -40,6 +40,10 @@ impl Holds {
         self.by_file.is_empty()
     }
 
+    pub(super) fn written_files(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.by_file.iter().filter(|(_, bits)| **bits & WRITE != 0).map(|((file, _), _)| *file)
+    }
+
     fn of(&self, file: FileId) -> impl Iterator<Item = (FileId, u16)> + '_ {
         self.by_file
             .range((file, FileId::MIN)..=(file, FileId::MAX))
@@ -112,6 +116,7 @@ impl Catalog {
         let may_read = self.namespace.owns(identity, &node)
             || self.require_access_by_id(identity, file, &node, READ).is_ok();
         if is_writable {
+            self.check_not_versioned(identity, file).ok()?;
             self.check_writable(identity, file, &node)
                 .ok()
                 .map(|()| if may_read { READ | WRITE } else { WRITE })

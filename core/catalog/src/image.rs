@@ -34,6 +34,7 @@ use super::standbys::{Origins, Standbys};
 use super::{Catalog, EarlyDeletions, Rules};
 use crate::tree::Tree;
 use crate::tree::image::Image;
+use crate::versions::Buckets;
 use cairn_core_types::codec;
 use cairn_core_types::id::{ClusterId, FileId, ServerId};
 use cairn_core_types::levels;
@@ -55,8 +56,8 @@ use cairn_core_types::time::UnixMs;
 ///   from level 8.
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are
 ///   any.
-/// - 12: [`Lifecycles`], the [`Origins`] of standbys, the [`Leases`] of streams, and the
-///   [`LargeRestore`].
+/// - 12: [`Lifecycles`], the [`Origins`] of standbys, the [`Leases`] of streams, the
+///   [`LargeRestore`], and the versioned [`Buckets`].
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -141,6 +142,7 @@ impl Catalog {
         if self.image_version() >= 12 {
             record.value(&(&self.lifecycles, &self.origins, &self.leases));
             self.restore.write(&mut record);
+            record.value(&self.buckets);
         }
         let Record { bytes: rest, tables } = record;
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
@@ -236,6 +238,7 @@ impl Catalog {
         let (mut feeds, mut standbys) = <(Feeds, Standbys)>::default();
         let (mut lifecycles, mut origins, mut leases) = <(Lifecycles, Origins, Leases)>::default();
         let mut restore = LargeRestore::default();
+        let mut buckets = Buckets::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -301,6 +304,7 @@ impl Catalog {
                         origins,
                         leases,
                         restore,
+                        buckets,
                     ) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
@@ -360,6 +364,7 @@ impl Catalog {
         tails.index(&mut namespace);
         delegations.index(&mut namespace);
         revoked.index(&mut namespace);
+        buckets.index(&mut namespace);
         locks.index();
         leases.index();
         let ((cluster, epoch, applied, latest, rules), term, masters, principals) = head;
@@ -399,6 +404,7 @@ impl Catalog {
             origins,
             lifecycles,
             restore,
+            buckets,
             memory_only,
             range_tokens,
             newly_accepted: false,

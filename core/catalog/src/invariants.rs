@@ -43,10 +43,16 @@ impl Catalog {
         snapshots.index(&mut namespace);
         self.delegations.clone().index(&mut namespace);
         self.revoked.clone().index(&mut namespace);
+        self.buckets.index(&mut namespace);
+        let mut nodes = core::iter::successors(namespace.node_from(FileId(1)), |(id, _)| {
+            namespace.node_from(FileId(id.0 + 1))
+        });
+        let is_indexed = |id: FileId| namespace.versioning_of(id).is_some() == self.buckets.contains(id);
         let indexes = [
             ("open tails", tails.open == self.tails.open),
             ("locks", locks.by_holder == self.locks.by_holder),
             ("snapshots", snapshots.by_directory == self.snapshots.by_directory),
+            ("versioned buckets", nodes.all(|(id, node)| node.directory().is_none() || is_indexed(id))),
             ("marked nodes", namespace.has_marks_of(&self.namespace)),
         ];
         match indexes.into_iter().find(|(_, is_equal)| !is_equal) {

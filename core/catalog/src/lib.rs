@@ -53,6 +53,7 @@ mod times;
 pub mod tree;
 mod unnamed;
 mod usage;
+mod versions;
 mod xattrs;
 
 pub use classes::packing::{Requirement, SharedDemand};
@@ -72,6 +73,7 @@ pub use read_plan::ReadRange;
 pub use servers::ServerLocation;
 pub use snapshots::{Diff, Finder, GcPass, GcResults, Holders, Restorable, RestorableScan, Uses};
 pub use standbys::MAX_DOWNTIME_MS;
+pub use versions::VersionRange;
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -236,6 +238,7 @@ pub struct Catalog {
     origins: standbys::Origins,
     lifecycles: lifecycles::Lifecycles,
     restore: restores::LargeRestore,
+    buckets: versions::Buckets,
     /// All chunkservers store data only in memory.
     memory_only: bool,
     /// See [`Catalog::is_newly_accepted`]. A checkpoint does not store it.
@@ -380,6 +383,9 @@ impl Catalog {
         }
         if self.is_restoring() {
             self.restore.hash(&mut hasher);
+        }
+        if self.buckets.is_used() {
+            self.buckets.hash(&mut hasher);
         }
         hasher.finish()
     }

@@ -47,6 +47,7 @@ impl Catalog {
             origins,
             lifecycles,
             restore,
+            buckets,
             memory_only,
             unconfirmed,
             early_deletions,
@@ -88,6 +89,7 @@ impl Catalog {
             ("origins", digest_of(origins)),
             ("lifecycles", digest_of(lifecycles)),
             ("restore", digest_of(restore)),
+            ("buckets", digest_of(buckets)),
             ("memory_only", digest_of(memory_only)),
         ]);
         // Checkpoints of earlier feature levels have no room for these.

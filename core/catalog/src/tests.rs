@@ -18,6 +18,7 @@ mod sessions;
 mod snapshots;
 mod standbys;
 mod usage;
+mod versions;
 
 use self::builders::*;
 use self::fixture::Fixture;

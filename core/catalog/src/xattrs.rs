@@ -11,9 +11,11 @@ use super::names::permission::{self, READ};
 use super::snapshots::lookup::Located;
 use crate::names::namespace::journal::NodeChange;
 use crate::tree::number::{key, take_key};
+use crate::versions::DEADLINE_XATTR;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{FileStatus, Identity, Xattr};
+use cairn_core_types::levels;
+use cairn_core_types::message::{FencingToken, FileStatus, Identity, Xattr};
 use cairn_core_types::time::UnixMs;
 
 const MAX_NAME: usize = 255;
@@ -31,7 +33,7 @@ pub(super) struct SetXattr<'a> {
     pub(super) value: Option<&'a [u8]>,
 }
 
-fn xattr_key(file: FileId, name: &str) -> Vec<u8> {
+pub(crate) fn xattr_key(file: FileId, name: &str) -> Vec<u8> {
     let mut xattr_key = key(file.0);
     xattr_key.extend_from_slice(name.as_bytes());
     xattr_key
@@ -41,9 +43,6 @@ impl Namespace {
     /// Marks a status whose file has `security` attributes, so that a mount need not request them before each
     /// write.
     pub(crate) fn mark_security_xattrs(&self, status: &mut FileStatus) {
-        if self.metadata.is_empty() {
-            return;
-        }
         let prefix = xattr_key(status.node, Xattr::SECURITY);
         status.has_security_xattrs =
             self.metadata.from(&prefix).next().is_some_and(|(key, _)| key.starts_with(&prefix));
@@ -89,7 +88,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the extended attributes of a file or directory. Only root gets the `trusted` ones.
+    /// Returns the extended attributes of a file or directory. Only root gets those in `trusted.` and
+    /// `cairn.`.
     pub fn xattrs(&self, identity: &Identity, file: FileId) -> Result<Vec<Xattr>, MasterError> {
         let published = self
             .published_snapshot(identity, file)
@@ -105,7 +105,10 @@ impl Catalog {
             None => self.check_xattrs(identity, file, XattrAccess::Read)?,
         }
         let mut xattrs = self.xattrs_of(file);
-        xattrs.retain(|xattr| permission::is_root(identity) || !xattr.name.starts_with(Xattr::TRUSTED));
+        let is_private = |name: &str| name.starts_with(Xattr::TRUSTED) || name.starts_with(Xattr::CAIRN);
+        xattrs.retain(|Xattr { name, .. }| {
+            name != DEADLINE_XATTR && (permission::is_root(identity) || !is_private(name))
+        });
         Ok(xattrs)
     }
 
@@ -117,6 +120,10 @@ impl Catalog {
     ) -> Result<Plan<'a>, MasterError> {
         let SetXattr { file, name, value } = plan;
         self.check_xattrs(identity, file, XattrAccess::Write)?;
+        let is_mirror = permission::is_root(identity) && FencingToken::of(identity).is_some();
+        if name.starts_with(Xattr::CAIRN) && is_mirror && self.has_level(levels::VERSIONING) {
+            return self.check_mirrored_attribute(file, name, value).map(|()| Plan::SetXattr(plan));
+        }
         let length = value.map_or(0, <[u8]>::len);
         let namespace =
             Xattr::namespace_of(name).filter(|namespace| *namespace == Xattr::USER || self.has_posix_rules());
@@ -168,6 +175,7 @@ impl Catalog {
                 self.namespace.metadata.remove(&xattr_key(file, name));
             }
         }
+        self.derive_from_xattr(file, name);
         self.namespace.journal.note(file, NodeChange::AttributesSet);
         self.namespace.touch(file, at);
     }
@@ -189,7 +197,7 @@ impl Catalog {
 
     /// Gives a file the attributes of the one that it overwrites.
     pub(super) fn copy_xattrs(&mut self, from: FileId, to: FileId) {
-        for xattr in self.xattrs_of(from) {
+        for xattr in self.xattrs_of(from).iter().filter(|xattr| !xattr.name.starts_with(Xattr::CAIRN)) {
             self.namespace.metadata.insert(&xattr_key(to, &xattr.name), &xattr.value);
         }
         self.clear_capability(to);
@@ -199,6 +207,9 @@ impl Catalog {
     pub(super) fn erase_xattrs(&mut self, file: FileId) {
         for xattr in self.xattrs_of(file) {
             self.namespace.metadata.remove(&xattr_key(file, &xattr.name));
+        }
+        if self.buckets.contains(file) {
+            self.index_bucket(file);
         }
     }
 }

@@ -155,6 +155,9 @@ pub const LOCATION_HINTS: u32 = 9;
 /// A large restore takes several records. One from the trash sets the change time of all its nodes.
 pub const LARGE_RESTORES: u32 = 9;
 
+/// Adds versioned buckets and object lock.
+pub const VERSIONING: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

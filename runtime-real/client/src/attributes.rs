@@ -70,7 +70,11 @@ impl Cluster {
     /// Returns all extended attributes of the file or directory with this [`FileStatus::node`].
     pub async fn xattrs(&self, file: FileId) -> Result<Vec<Xattr>> {
         match self.master(MasterRequest::Xattrs { file }).await? {
-            MasterReply::Xattrs { attributes } => Ok(attributes),
+            MasterReply::Xattrs { mut attributes } => {
+                // These are part of the status, and cannot be copied to another file.
+                attributes.retain(|attribute| !attribute.name.starts_with(Xattr::CAIRN));
+                Ok(attributes)
+            }
             other => unreachable!("unexpected response to Xattrs: {other:?}"),
         }
     }

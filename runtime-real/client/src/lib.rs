@@ -63,6 +63,7 @@ mod standbys;
 mod stream;
 mod task;
 mod tree_copy;
+mod versions;
 mod walk;
 mod whole;
 mod writer;
@@ -94,6 +95,10 @@ pub use cairn_core_types::message::{
 pub use cairn_core_types::message::{
     DEFAULT_FEED_BYTES, FeedCursor, FeedEvent, FeedEventKind, FeedSettings, FeedStart, FeedStatus,
     InvalidFeedCursor, MirrorCycle, MirrorProgress, StandbyStatus,
+};
+pub use cairn_core_types::message::{
+    DefaultRetention, InvalidVersionId, ObjectLock, ObjectVersion, RemoveIf, Retention, RetentionMode,
+    RetentionUnit, VersionAction, VersionChange, VersionId, VersionOutcome, Versioning, VersioningAction,
 };
 pub use cairn_core_types::name;
 pub use cairn_core_types::time::{UnixMs, UnixNs};

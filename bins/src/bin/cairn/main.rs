@@ -258,6 +258,9 @@ async fn client_command(
         Command::Admin(AdminCommand::S3Key { command }) => keys::keys(cluster, out, command).await,
         Command::Admin(AdminCommand::S3Public(args)) => keys::public(cluster, out, args).await,
         Command::Admin(AdminCommand::S3Lifecycle(args)) => keys::lifecycle(cluster, out, args).await,
+        Command::Admin(AdminCommand::S3Versioning(args)) => {
+            operate::versioning::versioning(cluster, out, args).await
+        }
         Command::Members => principals::members(cluster, out).await,
         Command::Revoke(args) => principals::revoke(cluster, out, args).await,
         Command::Fsck(args) if args.strays => fsck::strays(cluster, out).await,

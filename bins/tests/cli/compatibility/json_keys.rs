@@ -126,6 +126,7 @@ fn released_json_keys_are_still_printed_with_their_types() {
             "admin finish-restore",
             "admin recover-log /d/tree/file",
             "admin s3-public synced",
+            "admin s3-versioning synced",
             "put --replication 4 tree/file /lacking",
         ],
     );

@@ -129,4 +129,6 @@ pub(crate) enum Plan<'a> {
     SetLifecycle(FileId, Option<u64>),
     ReportGrowth(&'a [FileId]),
     Standby(Box<crate::standbys::StandbyPlan<'a>>),
+    SetVersioning(crate::versions::SetVersioning<'a>),
+    ChangeVersions(FileId, crate::versions::ChangeVersions<'a>),
 }

@@ -20,6 +20,7 @@ use crate::files::tails;
 use crate::mounts::MakeNodeArgs;
 use crate::principals::{InviteArgs, JoinArgs};
 use crate::snapshots::{RestoreArgs, TemporarySnapshotArgs};
+use crate::versions::ChangeVersions;
 use crate::xattrs::SetXattr;
 use crate::{Catalog, MasterEntry, Rules, ServerLocation};
 use cairn_core_types::error::MasterError;
@@ -39,7 +40,27 @@ impl Catalog {
             if matches!(change, Change::MakeNode { .. }) { "" } else { second_path },
         ])?;
         self.check_standby_rules(change)?;
+        self.check_versioning_rules(change)?;
         match change {
+            Change::SetVersioning { identity, path, action, undelete_ms } => {
+                self.prepare_set_versioning(identity, path, *action, *undelete_ms)
+            }
+            &Change::ChangeVersions { ref identity, ref path, ref changes, options, undelete_ms } => {
+                self.prepare_change_versions(ChangeVersions { identity, path, changes, options, undelete_ms })
+            }
+            &Change::PublishLocked {
+                ref identity,
+                ref from,
+                ref to,
+                replaces,
+                ref notes,
+                mode,
+                lock,
+                undelete_ms,
+            } => {
+                let args = PublishArgs { from, to, replaces, notes, undelete_ms };
+                self.prepare_publish_new(identity, args, mode, Some(lock))
+            }
             Change::SetFeed { identity, path, settings } => {
                 self.prepare_set_feed(identity, path, settings.as_ref())
             }
@@ -68,7 +89,7 @@ impl Catalog {
                 undelete_ms,
             } => {
                 let args = PublishArgs { from, to, replaces, notes, undelete_ms };
-                self.prepare_publish_new(self.prepare_publish(identity, args)?, mode)
+                self.prepare_publish_new(identity, args, mode, None)
             }
             &Change::CountEarlyDeletion { trash_entries, snapshots } => {
                 Ok(Plan::CountEarlyDeletion { trash_entries, snapshots })

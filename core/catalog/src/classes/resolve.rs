@@ -10,7 +10,7 @@ use crate::names::namespace::{NOWHERE, ROOT};
 use crate::names::node::Node;
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
-use cairn_core_types::message::{ClassSetting, StorageClass};
+use cairn_core_types::message::{ClassSetting, StorageClass, Versioning};
 
 /// A class, and the file or directory that it comes from.
 pub(crate) type Source = (FileId, ClassSetting);
@@ -33,6 +33,8 @@ pub(super) struct NameClass {
     floor_at: FileId,
     /// False if the name is in the trash.
     is_reachable: bool,
+    /// The state of the versioned bucket on the path.
+    bucket: Option<Versioning>,
 }
 
 /// The default class of a file that was stored with this number of replicas.
@@ -103,14 +105,20 @@ impl Catalog {
 
     /// Walks from one name of a file up to the root. A file with a single name is its own name.
     pub(super) fn name_class(&self, file: FileId, name: FileId) -> NameClass {
-        let mut resolved =
-            NameClass { nearest: None, floor: Floor::NONE, floor_at: NOWHERE, is_reachable: false };
+        let mut resolved = NameClass {
+            nearest: None,
+            floor: Floor::NONE,
+            floor_at: NOWHERE,
+            is_reachable: false,
+            bucket: None,
+        };
         if file != name {
             self.visit(file, &mut resolved);
         }
         let mut ancestor = name;
         loop {
             self.visit(ancestor, &mut resolved);
+            resolved.bucket = resolved.bucket.or_else(|| self.bucket_state(ancestor));
             match self.namespace.node(ancestor) {
                 _ if ancestor == ROOT => return NameClass { is_reachable: true, ..resolved },
                 Some(node) if node.parent != NOWHERE => ancestor = node.parent,
@@ -133,8 +141,17 @@ impl Catalog {
         }
     }
 
-    /// The class of one name, raised to its floor.
+    /// The class of one name, raised to its floor and to what its bucket requires.
     fn with_floor(&self, name: NameClass, default: ClassSetting) -> Option<Source> {
+        let (source, keeping) = self.with_floor_of_moves(name, default)?;
+        match name.bucket {
+            Some(_) if keeping.class == StorageClass::Scratch => None,
+            Some(bucket) if bucket.has_object_lock => Some((source, max_setting(keeping, default))),
+            _ => Some((source, keeping)),
+        }
+    }
+
+    fn with_floor_of_moves(&self, name: NameClass, default: ClassSetting) -> Option<Source> {
         let root_class = || self.classes.assigned.get(&ROOT).copied().unwrap_or(default);
         let floors = name.floor.class.into_iter().chain(name.floor.includes_default.then(root_class));
         let Some(minimum) = floors.reduce(max_setting) else { return name.nearest };

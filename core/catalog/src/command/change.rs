@@ -40,8 +40,9 @@ use cairn_core_types::id::{
 use cairn_core_types::levels;
 use cairn_core_types::log::MAX_RECORD;
 use cairn_core_types::message::{
-    ClassSetting, DelegatedChange, Edit, FileKind, FileToDelete, Identity, Lock, Member, NodeAcls, Period,
-    QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions, StreamOpening, WriterMark,
+    ClassSetting, DelegatedChange, Edit, FileKind, FileToDelete, Identity, Lock, MAX_VERSION_CHANGES, Member,
+    NodeAcls, ObjectLock, Period, QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageOptions,
+    StreamOpening, VersionChange, VersioningAction, WriterMark,
 };
 use cairn_core_types::time::{UnixMs, UnixNs};
 
@@ -1104,4 +1105,49 @@ changes! {
         /// About how many entries this record examines or changes.
         entries: u32,
     } => { level: LARGE_RESTORES, user: None, paths: ["", ""], limits: [], touches: [] }
+    /// See [`cairn_core_types::message::MasterRequest::SetVersioning`].
+    119 = SetVersioning {
+        identity: Identity,
+        path: String,
+        action: VersioningAction,
+        /// How long the history stays in the trash.
+        undelete_ms: u64,
+    } => { level: VERSIONING, user: Some(identity), paths: [path, ""], limits: [], touches: [Touch::TreeAt(path)] }
+    /// See [`cairn_core_types::message::MasterRequest::ChangeVersions`].
+    120 = ChangeVersions {
+        identity: Identity,
+        path: String,
+        changes: Vec<VersionChange>,
+        /// The storage options of delete markers, with defaults resolved.
+        options: StorageOptions,
+        /// How long removed versions stay in the trash.
+        undelete_ms: u64,
+    } => {
+        level: VERSIONING,
+        user: Some(identity),
+        paths: [path, ""],
+        limits: [
+            Limit::Count(changes.len(), MAX_VERSION_CHANGES, format_args!("{} versions changed in one request", changes.len())),
+            Limit::Texts(&mut changes.iter().map(|change| &change.key)),
+        ],
+        touches: [Touch::TreeAt(path)],
+    }
+    /// See [`cairn_core_types::message::MasterRequest::PublishLocked`]. The other fields are those of
+    /// [`Change::PublishNew`].
+    121 = PublishLocked {
+        identity: Identity,
+        from: String,
+        to: String,
+        replaces: Replaces,
+        notes: String,
+        mode: u16,
+        lock: ObjectLock,
+        undelete_ms: u64,
+    } => {
+        level: VERSIONING,
+        user: Some(identity),
+        paths: [from, to],
+        limits: [],
+        touches: [Touch::TreeAt(from), Touch::Path(to)],
+    }
 }

@@ -361,6 +361,39 @@ fn examples() -> Vec<Change> {
         Change::CloseStream { identity: user(), file: FileId(8), term: ExclusiveWriter(9) },
         Change::ConcatInto { identity: user(), files: vec!["/a".into(), "/b".into()], undelete_ms },
         Change::ContinueRestore { entries: 9 },
+        Change::SetVersioning {
+            identity: user(),
+            path: "/d".into(),
+            action: VersioningAction::LimitCompliance { max_ms: 9 },
+            undelete_ms,
+        },
+        Change::ChangeVersions {
+            identity: user(),
+            path: "/d".into(),
+            changes: vec![VersionChange {
+                key: "k".into(),
+                action: VersionAction::Remove {
+                    version: VersionId(9),
+                    condition: RemoveIf::LoneMarker,
+                    bypasses_governance: true,
+                },
+            }],
+            options,
+            undelete_ms,
+        },
+        Change::PublishLocked {
+            identity: user(),
+            from: "/a".into(),
+            to: "/b".into(),
+            replaces: Replaces::Nothing,
+            notes: "n".into(),
+            mode: 0o644,
+            lock: ObjectLock {
+                retention: Some(Retention { mode: RetentionMode::Compliance, until: UnixMs(9) }),
+                has_legal_hold: true,
+            },
+            undelete_ms,
+        },
     ]
 }
 
@@ -471,6 +504,9 @@ fn every_record_matches_its_golden_bytes() {
     116 00cc00000000000000010000000000000075000000000000000008000000000000000900000000000000
     117 00cc000000000000000100000000000000750000000000000000020000000000000002000000000000002f6102000000000000002f622211000000000000
     118 00cc0000000000000009000000
+    119 00cc00000000000000010000000000000075000000000000000002000000000000002f640400000009000000000000002211000000000000
+    120 00cc00000000000000010000000000000075000000000000000002000000000000002f64010000000000000001000000000000006b010000000900000000000000020000000103020010000000000000010000002211000000000000
+    121 00cc00000000000000010000000000000075000000000000000002000000000000002f6102000000000000002f620100000001000000000000006ea40101010000000900000000000000012211000000000000
     ");
 }
 
@@ -491,7 +527,7 @@ fn op_codes_keep_the_level_that_introduced_them() {
         51 | 56..=58 | 64..=70 | 75..=77 => Some(6),
         79..=83 | 100 | 102..=106 => Some(7),
         107..=108 | 110..=111 => Some(8),
-        112..=118 => Some(9),
+        112..=121 => Some(9),
         _ => None,
     };
     for op in 0..=u8::MAX {

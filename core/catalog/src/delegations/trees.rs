@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use super::Steps;
 use crate::Catalog;
 use crate::files::uploads::check_options;
+use crate::names::namespace::Mark;
 use crate::names::node::{Kind, Node};
 use crate::names::permission::{EXECUTE, READ};
 use cairn_core_types::error::MasterError;
@@ -54,6 +55,8 @@ impl Catalog {
             && !self.overlaps_revoked(top)
             && !self.has_snapshots_below(top)
             && !self.is_in_working_tree(top)
+            && !self.is_versioned(top)
+            && !self.namespace.has_mark_below(top, Mark::Bucket)
             && self.list_delegable_tree(plan.identity, top).is_some_and(|below| self.may_delegate_under_rules(plan, top, &below));
         if may_delegate { Ok(()) } else { Err(not_delegated()) }
     }

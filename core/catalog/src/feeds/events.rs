@@ -10,6 +10,7 @@ use crate::apply::Plan;
 use crate::names::namespace::journal::{Name, NodeChange};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::FeedEventKind as Kind;
+use cairn_core_types::message::HISTORY_DIRECTORY;
 use cairn_core_types::time::UnixMs;
 
 /// One change visits at most this many hard links. Beyond that, the feeds above the file report a rescan.
@@ -32,7 +33,7 @@ impl Catalog {
         match plan {
             _ if self.feeds.is_empty() => Recording::Nothing,
             // Each step is a change of its own.
-            Plan::Steps(_) => Recording::Nothing,
+            Plan::Steps(_) | Plan::ChangeVersions(..) => Recording::Nothing,
             // The last step of a large restore reports all of it.
             Plan::ContinueRestore(_) => Recording::Nothing,
             Plan::Exchange(renames) => Recording::Rescan(renames.iter().map(|rename| rename.node).collect()),
@@ -40,13 +41,18 @@ impl Catalog {
             Plan::Standby(plan) if !plan.creates_directory() => {
                 Recording::Rescan(Vec::from_iter(plan.republished()))
             }
-            // This is the inner change of `MakeUnnamed`, whose name never becomes visible.
-            _ if self.namespace.journal.0.is_some() => Recording::Nothing,
-            _ => {
-                self.namespace.journal.0 = Some(Vec::new());
-                Recording::Journal
-            }
+            _ => self.begin_journal(),
         }
+    }
+
+    /// Starts to note the changes of nodes, if any feed may report them.
+    pub(crate) fn begin_journal(&mut self) -> Recording {
+        // A journal is open for the inner change of `MakeUnnamed`, whose name never becomes visible.
+        if self.feeds.is_empty() || self.namespace.journal.0.is_some() {
+            return Recording::Nothing;
+        }
+        self.namespace.journal.0 = Some(Vec::new());
+        Recording::Journal
     }
 
     pub(crate) fn finish_feed_events(&mut self, recording: Recording, at: UnixMs) {
@@ -171,13 +177,15 @@ impl Catalog {
         paths
     }
 
-    /// Returns no path for a name in the working tree of a standby, which readers do not see.
+    /// Returns no path for a name in the working tree of a standby or the history of a bucket, which readers do not see.
     fn paths_of(&self, name: &Name) -> PathsByFeed {
         let mut paths = PathsByFeed::new();
         let mut names: Vec<Arc<str>> = Vec::from([name.name.clone()]);
         let mut directory = name.parent;
         while let Some(node) = self.namespace.node(directory) {
-            if self.standbys.contains(directory) {
+            let is_history = self.buckets.contains(directory)
+                && names.last().is_some_and(|name| &**name == HISTORY_DIRECTORY);
+            if self.standbys.contains(directory) || is_history {
                 return PathsByFeed::new();
             }
             if self.feeds.0.contains_key(&directory) {

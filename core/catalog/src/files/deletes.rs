@@ -32,6 +32,7 @@ impl Catalog {
             // Otherwise a path in a snapshot would be reported as missing, which callers treat as deleted.
             self.check_not_in_snapshot([&file.path, ""])?;
         }
+        self.check_path_not_versioned(identity, &path)?;
         let (id, node) = self.removable(identity, &path)?;
         if node.directory().is_some() {
             return Err(MasterError::IsADirectory(file.path.clone()));

@@ -22,6 +22,7 @@ use crate::quotas::growth::Resize;
 use crate::quotas::links::LinkBudget;
 use crate::snapshots::moves::SnapshotMoves;
 use crate::times::is_plausible;
+use crate::versions::NewVersion;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_EDITED_EXTENTS;
 use cairn_core_types::error::{MasterError, Reason};
@@ -44,7 +45,7 @@ pub(crate) struct EditFiles<'a> {
     pub(crate) identity: &'a Identity,
     pub(crate) pack: FileId,
     edits: &'a [Edit],
-    undelete_ms: u64,
+    pub(super) undelete_ms: u64,
     pub(crate) links: LinkBudget,
     /// Below [`levels::WHOLE_HOLES`], the number of extents that the holes of this batch may still add. It
     /// limits the work of one record.
@@ -126,7 +127,7 @@ impl Catalog {
                 self.namespace.settle_lengths();
             }
             let result = match edit {
-                Edit::Make { .. } => self.make_file(plan, edit, at, events),
+                Edit::Make { .. } => self.make_file(plan, edit, None, at, events),
                 Edit::Publish { .. } => self.publish_file(plan, edit, at, events),
                 Edit::Move { file, .. } if file.of_present() != *file => {
                     self.plan_snapshot_move(plan, edit, &mut snapshot_moves, &mut moved)
@@ -203,6 +204,7 @@ impl Catalog {
             return Err(missing());
         }
         let node = self.namespace.node(id).ok_or_else(missing)?;
+        self.check_not_versioned(identity, id)?;
         self.check_writable(identity, id, &node)?;
         if self.exclusive_writer(id).is_some() {
             return Err(self.taken_error(self.visible_name_of(identity, id), id, ExclusiveWriter::NONE));
@@ -429,6 +431,7 @@ impl Catalog {
         &mut self,
         plan: &EditFiles<'_>,
         edit: &Edit,
+        new_version: Option<NewVersion<'_>>,
         at: UnixMs,
         events: &mut Vec<Event>,
     ) -> Result<Edited, MasterError> {
@@ -440,16 +443,25 @@ impl Catalog {
         let options = node.file().map_or_else(StorageOptions::default, |file| file.options);
         let extent = piece.as_ref().map(|piece| self.extent_of(plan.pack, piece)).transpose()?;
         self.check_name_level([path, ""])?;
-        let slot = self.whole_file_slot(plan.identity, &Path::parse(path)?, *replace, *mode)?;
-        self.check_new_file_quota(plan.identity, &slot, extent.map_or(0, |extent| extent.length.into()))?;
+        let parsed = Path::parse(path)?;
+        if new_version.is_none() {
+            self.check_path_not_versioned(plan.identity, &parsed)?;
+        }
+        let slot = self.whole_file_slot(plan.identity, &parsed, *replace, *mode)?;
+        let length = extent.map_or(0, |extent| extent.length.into());
+        self.check_new_version_quota(plan.identity, &slot, length, new_version.as_ref())?;
 
-        if let Some(node) = slot.existing {
+        let version = new_version.map(|new| self.displace_current(&new, at, events));
+        if let Some(node) = slot.existing.filter(|_| version.is_none()) {
             self.commit_discard(&Discard::new(node, path, plan.identity, plan.undelete_ms), at);
         }
         let mut file = File::new(options);
         file.crc = piece.map_or(0, |piece| piece.crc);
         let contents = Contents { file, extents: extent.into_iter().collect() };
         let id = self.create_whole_file(&slot, NewFile { creator: plan.identity, mode: *mode, contents }, at);
+        if let Some(version) = version {
+            self.label_version(id, version);
+        }
         if let Some(replaced) = slot.existing {
             self.inherit_class(replaced, id);
         }

@@ -17,11 +17,12 @@ use crate::names::path::Path;
 use crate::names::permission::WRITE;
 use crate::names::search_permission::redact_if_unreadable;
 use crate::tree::number::key;
+use crate::versions::NewVersion;
 use crate::{Catalog, Event};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{Edit, Edited, Identity, MasterReply, Replaces};
+use cairn_core_types::message::{Edit, Edited, Identity, MasterReply, ObjectLock, Replaces};
 use cairn_core_types::reached;
 use cairn_core_types::time::UnixMs;
 
@@ -42,6 +43,8 @@ pub(crate) struct Publish<'a> {
     by: &'a Identity,
     /// The creation mode, if the file is to inherit from its destination like a new one.
     mode: Option<u16>,
+    /// Set if the destination is in a versioned bucket.
+    pub(crate) version: Option<Box<NewVersion<'a>>>,
 }
 
 impl Publish<'_> {
@@ -85,7 +88,7 @@ impl Catalog {
         } else if !self.namespace.owns(identity, &source_node) {
             self.namespace.require(identity, &source_node, WRITE, from)?;
         }
-        Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None }))
+        Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None, version: None }))
     }
 
     /// Checks the precondition on the destination `to`, which currently holds `existing`.
@@ -123,7 +126,8 @@ impl Catalog {
         self.check_replaces(replaces, existing, "")?;
         let extent = piece.map(|piece| self.extent_of(plan.pack, &piece)).transpose()?;
         let make = Edit::Make { path: path.clone(), replace: true, mode, modified: None, piece };
-        let result = self.make_file(plan, &make, at, events)?;
+        let version = self.plan_publication(plan.identity, path, None, plan.undelete_ms)?;
+        let result = self.make_file(plan, &make, version, at, events)?;
         if let Edited::Made(status) = &result {
             // Stored after the status was taken, so that the deduplication table need not hold the metadata.
             if !notes.is_empty() {
@@ -135,8 +139,16 @@ impl Catalog {
         Ok(result)
     }
 
-    /// Turns the plan of a publish into one that also gives the file the attributes of a new one.
-    pub(crate) fn prepare_publish_new<'a>(&self, plan: Plan<'a>, mode: u16) -> Result<Plan<'a>, MasterError> {
+    /// Plans a publish that also gives the file the attributes of a new one.
+    pub(crate) fn prepare_publish_new<'a>(
+        &self,
+        identity: &'a Identity,
+        args: PublishArgs<'a>,
+        mode: u16,
+        lock: Option<ObjectLock>,
+    ) -> Result<Plan<'a>, MasterError> {
+        let PublishArgs { to, undelete_ms, .. } = args;
+        let plan = self.prepare_publish(identity, args)?;
         self.check_creation_mode(mode)?;
         let Plan::Publish(publish) = plan else { return Ok(plan) };
         let node = self.namespace.existing_node(publish.node);
@@ -150,12 +162,26 @@ impl Catalog {
                 publish.path
             )));
         }
-        Ok(Plan::Publish(Publish { mode: Some(mode), ..publish }))
+        let version = self.plan_publication(identity, to, lock, undelete_ms)?.map(Box::new);
+        Ok(Plan::Publish(Publish { mode: Some(mode), version, ..publish }))
     }
 
-    pub(crate) fn commit_publish(&mut self, plan: Publish<'_>, at: UnixMs) -> MasterReply {
-        if let Some(Plan::Rename(rename)) = plan.moved.map(|plan| *plan) {
-            self.commit_rename(rename, at);
+    pub(crate) fn commit_publish(
+        &mut self,
+        plan: Publish<'_>,
+        at: UnixMs,
+        events: &mut Vec<Event>,
+    ) -> MasterReply {
+        match (plan.moved.map(|plan| *plan), plan.version) {
+            (Some(Plan::Rename(rename)), Some(new)) => {
+                let version = self.displace_current(&new, at, events);
+                let previous = rename.to.existing;
+                self.commit_rename(Rename { replaced: None, ..rename }, at);
+                previous.into_iter().for_each(|previous| self.inherit_class(previous, plan.node));
+                self.label_version(plan.node, version);
+            }
+            (Some(Plan::Rename(rename)), None) => _ = self.commit_rename(rename, at),
+            _ => {}
         }
         if let Some(mode) = plan.mode {
             let node = self.namespace.existing_node(plan.node);

@@ -52,6 +52,10 @@ impl Leases {
         self.by_file.get(&file).copied()
     }
 
+    pub(crate) fn files(&self) -> impl Iterator<Item = FileId> + '_ {
+        self.by_file.keys().copied()
+    }
+
     pub(crate) fn first_file_of(&self, holder: FileId) -> Option<FileId> {
         self.by_holder.range((holder, FileId::MIN)..=(holder, FileId::MAX)).next().map(|(_, file)| *file)
     }

@@ -218,7 +218,7 @@ impl Namespace {
         &self,
         directory: FileId,
         from: &str,
-    ) -> impl Iterator<Item = (String, FileId)> + '_ {
+    ) -> impl Iterator<Item = (String, FileId)> + use<'_> {
         let mut rows = self.entries.from(&entry_key(directory, from));
         core::iter::from_fn(move || {
             let (mut key, mut row) = rows.next()?;

@@ -59,6 +59,11 @@ impl Catalog {
     ) -> Result<bool, MasterError> {
         let missing = || MasterError::NotFound(id.to_string());
         let denied = || permission::missing_bits_error(&id.to_string(), EXECUTE);
+        if !permission::overrides_access(identity)
+            && let Some(path) = self.former_path(name)
+        {
+            return self.check_former_path(identity, &path, denied);
+        }
         let mut top = name;
         let mut parent = self.namespace.node(name).ok_or_else(missing)?.parent;
         while let Some(directory) = self.namespace.node(parent) {
@@ -77,7 +82,17 @@ impl Catalog {
             .of_node(top)
             .filter(|(_, deleted)| deleted.reclaiming.is_none() && deleted.expires != NEVER)
             .ok_or_else(missing)?;
-        let path = Path::parse(&deleted.path)?;
+        self.check_former_path(identity, &deleted.path, denied)
+    }
+
+    /// Like `check_ancestors`, for a file that was deleted or replaced at `path`.
+    fn check_former_path(
+        &self,
+        identity: &Identity,
+        path: &str,
+        denied: impl Fn() -> MasterError,
+    ) -> Result<bool, MasterError> {
+        let path = Path::parse(path)?;
         match self.namespace.deepest(identity, &path) {
             Err(MasterError::PermissionDenied { .. }) => Err(denied()),
             Ok((_, depth)) => {

@@ -37,7 +37,8 @@ impl Catalog {
     pub fn fill_write_access(&self, reply: &mut MasterReply, is_cluster_full: bool) {
         let fill = |file: FileId, access: &mut WriteAccess| {
             let is_exclusive = self.exclusive_writer(file).is_some();
-            access.is_blocked = is_cluster_full || is_exclusive;
+            access.is_read_only = self.is_versioned(file);
+            access.is_blocked = is_cluster_full || is_exclusive || access.is_read_only;
             access.has_exclusive_writer = is_exclusive || self.has_abandoned_tail(file);
             (access.quota, access.room) = self.room_of(file).unwrap_or_default();
             access.has_writer = self.has_writer(file);

@@ -19,6 +19,7 @@ use crate::names::node::{Node, Weight};
 use crate::names::path::Path;
 use crate::snapshots::SnapshotRestore;
 use crate::standbys::StandbyPlan;
+use crate::versions::NewVersion;
 use crate::{Catalog, Owner, Upload, as_root};
 use cairn_core_types::error::{MasterError, QuotaResource, QuotaViolation};
 use cairn_core_types::id::{ChunkId, FileId};
@@ -166,7 +167,8 @@ impl Catalog {
             Plan::Rename(rename) | Plan::Move(rename) => growth.rename(self, rename),
             Plan::Exchange(renames) => renames.iter().for_each(|rename| growth.rename(self, rename)),
             Plan::Publish(publish) => {
-                publish.rename().into_iter().for_each(|rename| growth.rename(self, rename))
+                publish.rename().into_iter().for_each(|rename| growth.rename(self, rename));
+                publish.version.iter().for_each(|version| version.add_growth(self, &mut growth));
             }
             Plan::Link(link) => growth.attach(self, link.file, link.to.parent),
             Plan::Restore(plan) => {
@@ -213,11 +215,23 @@ impl Catalog {
         to: &EntrySlot,
         length: u64,
     ) -> Result<(), MasterError> {
+        self.check_new_version_quota(identity, to, length, None)
+    }
+
+    /// Like `check_new_file_quota`. With a `version`, the replaced file may stay in its bucket.
+    pub(crate) fn check_new_version_quota(
+        &self,
+        identity: &Identity,
+        to: &EntrySlot,
+        length: u64,
+        version: Option<&NewVersion<'_>>,
+    ) -> Result<(), MasterError> {
         if self.quotas.is_empty() {
             return Ok(());
         }
         let mut growth = Growth::default();
         growth.create(self, to, length);
+        version.into_iter().for_each(|version| version.add_growth(self, &mut growth));
         self.check_growth(identity, growth)
     }
 
@@ -273,7 +287,7 @@ impl Catalog {
         Some(self.deepest_at(deleted.path.rsplit_once('/').map_or("", |(above, _)| above)).node)
     }
 
-    fn check_growth(&self, identity: &Identity, growth: Growth) -> Result<(), MasterError> {
+    pub(crate) fn check_growth(&self, identity: &Identity, growth: Growth) -> Result<(), MasterError> {
         if self.quotas.is_waived {
             return Ok(());
         }

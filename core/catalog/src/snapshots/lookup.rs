@@ -44,7 +44,7 @@ impl Catalog {
         FileId(u64::from(number) << SNAPSHOT_BIT | (id.0 ^ self.snapshots.generations.mask(number)))
     }
 
-    fn to_snapshot_ids(&self, number: u16, status: &mut FileStatus) {
+    pub(crate) fn to_snapshot_ids(&self, number: u16, status: &mut FileStatus) {
         (status.id, status.node) =
             (self.id_in_snapshot(number, status.id), self.id_in_snapshot(number, status.node));
     }

@@ -331,5 +331,8 @@ impl Catalog {
         for (name, value) in old.metadata() {
             self.namespace.metadata.insert(&[key(id.0), name].concat(), value);
         }
+        if old.is_directory() {
+            self.index_bucket(id);
+        }
     }
 }

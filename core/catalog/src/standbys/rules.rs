@@ -186,7 +186,7 @@ impl Catalog {
     }
 
     /// Returns a standby at or below a directory.
-    pub(super) fn standby_below(&self, directory: FileId) -> Option<FileId> {
+    pub(crate) fn standby_below(&self, directory: FileId) -> Option<FileId> {
         self.standbys.0.keys().copied().find(|standby| self.is_below(*standby, directory))
     }
 

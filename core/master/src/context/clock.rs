@@ -7,7 +7,7 @@ use cairn_core_types::time::{Time, UnixMs, WallClock};
 
 /// A clock change up to this size is treated as drift and is not logged.
 const MAX_DRIFT_MS: u64 = 2_000;
-/// While there is trash or a standby, the time is logged at least this often.
+/// While there is trash, a standby or a versioned bucket, the time is logged at least this often.
 const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 
 /// The wall clock, and the number of its steps that are not logged yet.
@@ -78,6 +78,7 @@ impl Wall {
     /// Logs the time periodically, so that the next start can distinguish an idle period from downtime.
     pub(crate) fn must_log_time(&self, now: Time, catalog: &Catalog) -> bool {
         let due = catalog.latest().0.saturating_add(TIME_LOG_INTERVAL_MS);
-        (catalog.counts().trash > 0 || catalog.has_standbys()) && self.at(now).0 >= due
+        (catalog.counts().trash > 0 || catalog.has_standbys() || catalog.has_versioned_buckets())
+            && self.at(now).0 >= due
     }
 }

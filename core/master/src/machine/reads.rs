@@ -15,6 +15,7 @@ use crate::snapshots::diffs::DiffArgs;
 use crate::tails::{LengthQuery, partial_reply, restrict_to_sealed, tails_in};
 use crate::{Master, MasterEffects};
 use cairn_core_catalog::ROOT_USER;
+use cairn_core_catalog::VersionRange;
 use cairn_core_types::erasure::Code;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::message::routed::{ReadRequest, Routed};
@@ -46,6 +47,19 @@ impl Master {
                     self.cx.catalog.list(identity, &path, after.as_deref(), limit.min(MAX_PAGE.get()))?;
                 let locator = PageLocator::new(&self.cx, &mut self.cluster, &self.leader.tails, identity);
                 locator.locate(listed).map(MasterReply::LocatedEntries)
+            }
+            ReadRequest::ListVersions { path, directory, after, after_version, limit } => {
+                let limit = limit.min(MAX_PAGE.get());
+                let range =
+                    VersionRange { directory: &directory, after: after.as_deref(), after_version, limit };
+                let EntryPage { entries, more } = self.cx.catalog.list_versions(identity, &path, range)?;
+                Ok(MasterReply::Entries { entries, more })
+            }
+            ReadRequest::StatVersion { path, key, version } => {
+                self.cx.catalog.stat_version(identity, &path, &key, version).map(MasterReply::Status)
+            }
+            ReadRequest::HistoryUsage { path } => {
+                self.cx.catalog.history_usage(identity, &path).map(MasterReply::Usage)
             }
             ReadRequest::OpenDirectory { path, directory, limit } => {
                 let status = self.cx.catalog.stat(identity, &path)?;
@@ -127,7 +141,11 @@ impl Master {
             }
             ReadRequest::ListClasses { path } => {
                 let classes = match path {
-                    Some(path) => Vec::from([self.cx.catalog.class_status(identity, &path)?]),
+                    Some(path) => Vec::from([self.cx.catalog.class_status(
+                        identity,
+                        &path,
+                        self.cx.config.replication,
+                    )?]),
                     None => self.cx.catalog.all_classes(identity),
                 };
                 Ok(MasterReply::Classes { classes })

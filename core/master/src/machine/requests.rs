@@ -400,6 +400,7 @@ impl Master {
             ChangeRequest::CreateSnapshot { .. }
             | ChangeRequest::BorrowSnapshot { .. }
             | ChangeRequest::Standby { action: StandbyAction::Demote, .. }
+            | ChangeRequest::SetVersioning { .. }
             | ChangeRequest::RestoreSnapshot { .. } => Some(MasterRequest::from(request.clone())),
             _ => None,
         };

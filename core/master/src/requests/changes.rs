@@ -150,6 +150,16 @@ pub(crate) fn to_change(
         ChangeRequest::DeleteWithSnapshots { path, recursive, .. } => {
             Change::DeleteWithSnapshots { identity, path, recursive, undelete_ms }
         }
+        ChangeRequest::SetVersioning { path, action } => {
+            Change::SetVersioning { identity, path, action, undelete_ms }
+        }
+        ChangeRequest::ChangeVersions { path, changes } => {
+            let options = resolve_options(StorageOptions::default(), config);
+            Change::ChangeVersions { identity, path, changes, options, undelete_ms }
+        }
+        ChangeRequest::PublishLocked { from, to, replaces, notes, mode, lock } => {
+            Change::PublishLocked { identity, from, to, replaces, notes, mode, lock, undelete_ms }
+        }
         ChangeRequest::Standby { path, action } => Change::Standby { identity, path, action },
     }
 }

@@ -83,7 +83,7 @@ impl SnapshotJobs {
         self.overdue.clone()
     }
 
-    /// Handles a request whose `change` creates a snapshot.
+    /// Handles a request whose `change` needs the tails below its directory sealed, as a snapshot does.
     pub(super) fn on_snapshot(&mut self, env: &mut SnapshotEnv<'_>, request: Parked, change: Change) {
         let SnapshotEnv { cx, raft, .. } = *env;
         let directory = directory_of(cx, &change);
@@ -100,8 +100,10 @@ impl SnapshotJobs {
                 "sealing the logs below the directory took too long, so their writers resume first"
             }
             // Data appended to that tail before a restore or demotion is applied would be in no snapshot.
-            None if matches!(change, Change::RestoreSnapshot { .. } | Change::Standby { .. })
-                && directory.is_some_and(|id| opens_tail_below(cx, raft, id)) =>
+            None if matches!(
+                change,
+                Change::RestoreSnapshot { .. } | Change::Standby { .. } | Change::SetVersioning { .. }
+            ) && directory.is_some_and(|id| opens_tail_below(cx, raft, id)) =>
             {
                 "a log below the directory is just being opened"
             }
@@ -246,6 +248,7 @@ fn directory_of(cx: &Context, change: &Change) -> Option<FileId> {
         Change::Snapshot { path, .. }
         | Change::BorrowSnapshot { path, .. }
         | Change::Standby { path, .. }
+        | Change::SetVersioning { path, .. }
         | Change::RestoreSnapshot { path, .. } => cx.catalog.file_at(path),
         _ => None,
     }
@@ -258,6 +261,7 @@ fn awaits_proposal(cx: &Context, raft: &RaftNode, change: &Change) -> bool {
         Change::Snapshot { path, .. }
         | Change::BorrowSnapshot { path, .. }
         | Change::Standby { path, .. }
+        | Change::SetVersioning { path, .. }
         | Change::RestoreSnapshot { path, .. } => Some(path.clone()),
         _ => return pending::affects_deletion(&cx.catalog, raft, change),
     };

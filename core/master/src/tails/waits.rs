@@ -40,7 +40,10 @@ impl LengthQuery {
     pub(super) fn is_listing(&self) -> bool {
         matches!(
             self.request.body,
-            ReadRequest::List { .. } | ReadRequest::ListLocated { .. } | ReadRequest::OpenDirectory { .. }
+            ReadRequest::List { .. }
+                | ReadRequest::ListLocated { .. }
+                | ReadRequest::ListVersions { .. }
+                | ReadRequest::OpenDirectory { .. }
         )
     }
 

@@ -95,7 +95,7 @@ impl<R: Runtime> Call<'_, R> {
 
     /// Checks the caller's access to a file against its mode and ACL.
     pub async fn check_access(&self, status: &FileStatus, needs: u16) -> Result<()> {
-        if needs & WRITE != 0 && is_in_snapshot(status.node) {
+        if needs & WRITE != 0 && (is_in_snapshot(status.node) || status.write_access.is_read_only) {
             return Err(Failure::ReadOnly);
         }
         let identity = self.identity().await;

@@ -108,6 +108,7 @@ causes! {
         displayed "it has a .. component";
     PathTooLong => (Some(Reason::NameTooLong), "it is longer than 4096 bytes");
     NameTooLong => (Some(Reason::NameTooLong), "name is longer than 255 bytes");
+    ReservedForHistory => (None, "a versioned bucket reserves the names that begin with .cairn-version");
     ControlCharacter => (None, "it has a control character");
     EscapedNameBeforeLevel7 => (None, "a name must be UTF-8 without control characters until all masters are upgraded");
 }

@@ -56,10 +56,16 @@ pub enum Reason {
     MirrorFenced,
     /// A promotion would make a standby writable that was never filled, or has lost data.
     StandbyIncomplete,
+    /// A retention or a legal hold protects the version.
+    VersionLocked,
+    /// The bucket's versioning is in a state that rules out the request, or it is not versioned.
+    VersioningState,
+    /// The bucket does not have object lock.
+    NoObjectLock,
 }
 
 /// For each reason of an invalid argument: its released ending, and the ending that is displayed instead.
-const ENDINGS: [(Reason, &str, &str); 15] = [
+const ENDINGS: [(Reason, &str, &str); 19] = [
     (Reason::CursorExpired, RESCAN_ADVICE, RESCAN_ADVICE),
     (Reason::StandbyDiverged, REWIND_ADVICE, REWIND_ADVICE),
     (Reason::MirrorFenced, FENCED, FENCED),
@@ -77,6 +83,11 @@ const ENDINGS: [(Reason, &str, &str); 15] = [
         ", which nobody changes; copy what you need of it",
         "; snapshots are read-only, so copy what you need",
     ),
+    // Released mounts know only this reason for a change that no retry can store.
+    (Reason::ReadOnlySnapshot, VERSIONED, VERSIONED),
+    (Reason::VersionLocked, LOCKED, LOCKED),
+    (Reason::VersioningState, STATE_ADVICE, STATE_ADVICE),
+    (Reason::NoObjectLock, NO_LOCK, NO_LOCK),
     (
         Reason::HasSnapshots,
         "; `cairn rm --snapshots` deletes them, too",
@@ -104,6 +115,10 @@ pub(super) const QUOTA_ADVICE: &str = "; delete something there, or ask for a hi
 const RESCAN_ADVICE: &str = "; take a new cursor, and then scan the directory again";
 const REWIND_ADVICE: &str = "; `--rewind` keeps them in a snapshot, and continues";
 const FORCE_ADVICE: &str = "; finish a cycle first, or use `cairn mirror promote --force`";
+const VERSIONED: &str = "; only S3 requests can change a versioned bucket";
+const LOCKED: &str = "; the version is protected by object lock";
+const STATE_ADVICE: &str = "; `cairn admin s3-versioning` shows the bucket's state";
+const NO_LOCK: &str = " has no object lock configuration";
 const FENCED: &str = ": another mirror has taken over the standby, or it was promoted or moved";
 const OUTCOME_UNKNOWN: &str = "the request is too old to tell whether it was executed";
 const TOO_LONG: &str = " would be longer than 1 PiB, which is the maximum";
@@ -124,6 +139,18 @@ impl MasterError {
     #[doc(hidden)]
     pub fn too_long(path: impl Display) -> MasterError {
         MasterError::InvalidArgument(format!("{path}{TOO_LONG}"))
+    }
+
+    /// Returns the error for a change that would bypass the history of a versioned bucket.
+    #[doc(hidden)]
+    pub fn versioned(detail: impl Display) -> MasterError {
+        MasterError::InvalidArgument(format!("{detail}{VERSIONED}"))
+    }
+
+    /// Returns whether the change was rejected because it would bypass the history of a versioned bucket. Its
+    /// reason is [`Reason::ReadOnlySnapshot`].
+    pub fn is_versioned(&self) -> bool {
+        matches!(self, MasterError::InvalidArgument(text) if text.ends_with(VERSIONED))
     }
 
     /// Returns the error for a path that has no entry in the trash.

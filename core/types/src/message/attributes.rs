@@ -106,6 +106,12 @@ pub struct FileStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub has_capability: bool,
+    /// The id and the lock of a file in a versioned bucket. A `null` version may have none.
+    #[serde(skip)]
+    pub version: Option<Box<super::ObjectVersion>>,
+    /// The state of a directory that is a versioned bucket.
+    #[serde(skip)]
+    pub versioning: Option<Box<super::Versioning>>,
 }
 
 impl FileStatus {

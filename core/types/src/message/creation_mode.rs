@@ -99,6 +99,7 @@ macro_rules! creation_modes {
             | MasterRequest::OpenStream { mode, .. }
             | MasterRequest::CheckCreate { mode, .. }
             | MasterRequest::MakeNode { mode, .. }
+            | MasterRequest::PublishLocked { mode, .. }
             | MasterRequest::PublishNew { mode, .. } => Vec::from([mode]),
             MasterRequest::Edit { edits, .. } => edits
                 .$iter()

@@ -157,6 +157,9 @@ impl Display for MasterReply {
             MasterReply::LogRecovery(state) => {
                 write!(f, "LogRecovery longest={:?} sealed={:?}", state.longest, state.sealed)
             }
+            MasterReply::VersionsChanged { outcomes } => {
+                write!(f, "VersionsChanged count={}", outcomes.len())
+            }
             MasterReply::LocatedEntries(page) => {
                 write!(f, "LocatedEntries count={} more={}", page.entries.len(), page.more)
             }

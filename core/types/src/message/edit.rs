@@ -37,6 +37,8 @@ pub struct WriteAccess {
     pub has_writer: bool,
     /// See [`FileStatus::has_exclusive_writer`].
     pub has_exclusive_writer: bool,
+    /// The file is in a versioned bucket.
+    pub is_read_only: bool,
 }
 
 /// It describes a file's surroundings. Programs that compare two statuses of an unchanged file must find them
@@ -363,6 +365,9 @@ impl Xattr {
     pub const SECURITY: &str = "security.";
     /// The namespace whose attributes only root can set and see.
     pub const TRUSTED: &str = "trusted.";
+    /// The namespace in which the master stores the state of versioned buckets. Only root can see it, and only
+    /// a mirror can set it.
+    pub const CAIRN: &str = "cairn.";
     /// The attribute that gives a program capabilities. A change of the file's data, owner or group removes
     /// it.
     pub const CAPABILITY: &str = "security.capability";

@@ -26,6 +26,7 @@ mod status;
 mod storage;
 mod stripes;
 mod trash;
+mod versions;
 
 pub use attributes::*;
 pub use chunks::*;
@@ -52,6 +53,7 @@ pub use status::*;
 pub use storage::*;
 pub use stripes::*;
 pub use trash::*;
+pub use versions::*;
 // The released names.
 #[doc(hidden)]
 pub use {DelegatedChange as LentChange, Delegation as Loan, UnauthenticatedPeer as Stranger};

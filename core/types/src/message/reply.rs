@@ -251,4 +251,9 @@ pub enum MasterReply {
     },
     /// A page of a directory, with the blocks of its files.
     LocatedEntries(super::LocatedPage),
+    /// The results of `ChangeVersions`.
+    VersionsChanged {
+        /// One for each change, in order.
+        outcomes: Vec<super::VersionOutcome>,
+    },
 }

@@ -26,8 +26,8 @@ use super::MasterReply;
 use super::display::ChunkAtVersion;
 use super::{
     CompactionReport, CreationMode, DiffPlace, Edit, FeedSettings, FeedStart, FileKind, FileToDelete, Hold,
-    Lock, NodeAcls, PartPlace, QuotaLimits, Replaces, Schedule, StandbyAction, Step, StorageClass,
-    StorageOptions, StreamOpening,
+    Lock, NodeAcls, ObjectLock, PartPlace, QuotaLimits, Replaces, Schedule, StandbyAction, Step,
+    StorageClass, StorageOptions, StreamOpening, VersionChange, VersionId, VersioningAction,
 };
 use crate::access::acl::Acl;
 use crate::access::{Role, Secret};
@@ -1659,6 +1659,105 @@ requests! { $
         rpc: ListLocated(ListLocatedRequest) -> ListLocatedReply, list_located_reply { LocatedEntries },
         line: ("ListLocated path={path:?} after={after:?} limit={limit}"),
         rules: Rules { read_subject: Subject::Path(path), ..READ },
+        paths: [path],
+    }
+    /// Changes the versioning of a bucket (root only). → [`MasterReply::Status`] of its directory
+    SetVersioning {
+        /// The bucket's directory.
+        path: String,
+        /// The change.
+        action: VersioningAction,
+    } => {
+        route: Change,
+        rpc: SetVersioning(SetVersioningRequest) -> StatReply, stat_reply { Status },
+        line: ("SetVersioning path={path:?} action={action:?}"),
+        rules: CHANGE,
+        paths: [path],
+    }
+    /// Adds delete markers to a versioned bucket, removes versions, or changes their locks. Each change
+    /// succeeds or fails by itself. → [`MasterReply::VersionsChanged`]
+    ChangeVersions {
+        /// The bucket's directory.
+        path: String,
+        /// At most 1,000, which are applied in order.
+        changes: Vec<VersionChange>,
+    } => {
+        route: Change,
+        rpc: ChangeVersions(ChangeVersionsRequest) -> ChangeVersionsReply, change_versions_reply { VersionsChanged },
+        line: ("ChangeVersions path={path:?} count={}{}", changes.len(), FirstItem(changes.first())),
+        rules: CHANGE,
+        paths: [path],
+    }
+    /// Like `PublishNew`, into a bucket with object lock. The new version is locked in the same step. →
+    /// [`MasterReply::Status`]
+    PublishLocked {
+        /// The source path.
+        from: String,
+        /// The destination path.
+        to: String,
+        /// The precondition on the destination.
+        replaces: Replaces,
+        /// The object metadata, at most 8 KiB.
+        notes: String,
+        /// The POSIX permission bits, or a [`CreationMode`].
+        mode: u16,
+        /// Without a retention, the bucket's default applies.
+        lock: ObjectLock,
+    } => {
+        route: Change,
+        rpc: PublishLocked(PublishLockedRequest) -> PublishReply, publish_reply { Status },
+        line: ("PublishLocked {from} -> {to} replaces={replaces:?} lock={lock:?}"),
+        rules: CHANGE,
+        paths: [from, to],
+    }
+    /// Lists one page of a bucket's directory together with its history, in name order (root only). A name
+    /// has one entry for each version, newest first, and then one that is a directory if keys may continue
+    /// below it. → [`MasterReply::Entries`]
+    ListVersions {
+        /// The bucket's directory, which need not be versioned.
+        path: String,
+        /// The directory, relative to the bucket. It may be empty, and need not exist.
+        directory: String,
+        /// Only names after this one.
+        after: Option<String>,
+        /// Also the entries of the name `after` that follow this version, even if it no longer exists. If that
+        /// is a missing `null` version, all entries of the name.
+        after_version: Option<VersionId>,
+        /// The maximum number of results, capped at 1,000.
+        limit: u32,
+    } => {
+        route: Read,
+        rpc: ListVersions(ListVersionsRequest) -> ListReply, list_reply { Entries },
+        line: ("ListVersions path={path:?} directory={directory:?} after={after:?} limit={limit}"),
+        rules: Rules { read_subject: Subject::Tree(path), ..READ },
+        paths: [path],
+    }
+    /// Returns the attributes of a version or delete marker, with the path that its file has now (root only).
+    /// → [`MasterReply::Status`]
+    StatVersion {
+        /// The bucket's directory, which need not be versioned.
+        path: String,
+        /// The path relative to the bucket.
+        key: String,
+        /// `None` for the newest.
+        version: Option<VersionId>,
+    } => {
+        route: Read,
+        rpc: StatVersion(StatVersionRequest) -> StatReply, stat_reply { Status },
+        line: ("StatVersion path={path:?} key={key:?} version={version:?}"),
+        rules: Rules { read_subject: Subject::Tree(path), ..READ },
+        paths: [path],
+    }
+    /// Returns the totals of the history in the versioned buckets at or below a directory, as far as the
+    /// caller may list them. → [`MasterReply::Usage`]
+    HistoryUsage {
+        /// The path of the directory.
+        path: String,
+    } => {
+        route: Read,
+        rpc: GetHistoryUsage(GetHistoryUsageRequest) -> GetUsageReply, get_usage_reply { Usage },
+        line: ("HistoryUsage path={path:?}"),
+        rules: Rules { stale: Stale::Yes, ..READ },
         paths: [path],
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ffi::{OsStr, OsString};
 
-use cairn_client::{ClientError, Cluster, MasterError, MasterReply, MasterRequest};
+use cairn_client::{ClientError, Cluster, MasterError, MasterRequest};
 use cairn_core_mount::calls::is_gone;
 use cairn_core_types::message::Xattr;
 use fuser::asynchronous::{RequestContext, Result, SetAttr};
@@ -67,11 +67,8 @@ impl FileSystem {
         number: INodeNo,
     ) -> Result<Vec<Xattr>> {
         let file = self.file(number);
-        match self.await_result(context, cluster.master(MasterRequest::Xattrs { file })).await? {
-            Ok(MasterReply::Xattrs { attributes }) => Ok(attributes),
-            Ok(other) => unreachable!("unexpected response to Xattrs: {other:?}"),
-            Err(error) => Err(self.errno_for(context, &error, &[file])),
-        }
+        let attributes = self.await_result(context, cluster.xattrs(file)).await?;
+        attributes.map_err(|error| self.errno_for(context, &error, &[file]))
     }
 
     pub(super) async fn get_xattr(

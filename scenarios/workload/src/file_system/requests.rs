@@ -75,6 +75,7 @@ generators!(generator_of_request, REQUESTS, MasterRequest {
     Locate | LocateFile | ListExtents => Model(Kind::Query(Query::Read)),
     Xattrs => Model(Kind::Query(Query::Xattrs)),
     LocateSmallFiles => Model(Kind::Query(Query::SmallFiles)),
+    SetVersioning | ChangeVersions | PublishLocked | ListVersions | StatVersion | HistoryUsage => Tests,
     ListLocated => Model(Kind::Query(Query::Locations)),
     ListClasses => Model(Kind::Query(Query::Class)),
     ListTrash => Model(Kind::Query(Query::Trash)),

@@ -41,7 +41,9 @@ pub(crate) use operate::{
     AdminCommand, DoctorArgs, DrainArgs, FsckArgs, MastersCommand, RecoverLogArgs, StatsArgs, StatusArgs,
 };
 pub(crate) use principals::{InviteArgs, JoinArgs, RevokeArgs};
-pub(crate) use s3::{KeyOwner, LifecycleArgs, NewKeyArgs, PublicArgs, S3KeyCommand, ScopeArgs};
+pub(crate) use s3::{
+    KeyOwner, LifecycleArgs, NewKeyArgs, PublicArgs, S3KeyCommand, ScopeArgs, VersioningArgs,
+};
 pub(crate) use sharing::{Entries, GetfaclArgs, QuotaCommand, SetfaclArgs};
 pub(crate) use snapshot::SnapshotCommand;
 pub(crate) use values::Paths;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use runtime_real::status::MINUTES;
 
-use super::s3::{LifecycleArgs, PublicArgs, S3KeyCommand};
+use super::s3::{LifecycleArgs, PublicArgs, S3KeyCommand, VersioningArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -112,6 +112,10 @@ pub(crate) enum AdminCommand {
     S3Public(PublicArgs),
     /// Show the last pass of a bucket's lifecycle rules, or preview the next.
     S3Lifecycle(LifecycleArgs),
+    /// Show a bucket's versioning, its object lock and the size of its history.
+    ///
+    /// S3 clients enable versioning and object lock. Only root may use the options that change something.
+    S3Versioning(VersioningArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -25,6 +25,20 @@ pub(crate) struct PublicArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct VersioningArgs {
+    /// Name of the bucket.
+    pub(crate) bucket: String,
+    /// Make a bucket without object lock ordinary again, and move its history to the trash.
+    #[arg(long)]
+    pub(crate) off: bool,
+    /// Set how far ahead a compliance retention may end, such as 2555d. It starts at 400d.
+    #[arg(long, value_name = "TIME", value_parser = lifetime, conflicts_with = "off")]
+    pub(crate) max_compliance: Option<u64>,
+    #[command(flatten)]
+    pub(crate) root: RootArgs,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct KeyOwner {
     /// User that requests signed with the key act as.
     #[arg(value_name = "USER")]

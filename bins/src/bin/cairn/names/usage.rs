@@ -58,10 +58,21 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
             let reason = "the chunkservers of a file that is being appended to are lost; see `cairn fsck`";
             out.print_error(&format!("{path}: the size may be too low, because {reason}"));
         }
-        let text = format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
+        let history =
+            if status.directory { cluster.history_usage(&operand.path).await? } else { Default::default() };
+        let mut text =
+            format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
+        if history.files > 0 {
+            text += &format!(
+                "  (with {} in {} noncurrent versions and delete markers)",
+                args.units.size(history.bytes),
+                history.files
+            );
+        }
         let value = json!({
             "path": path, "bytes": bytes, "files": files, "directories": directories,
             "replicated_bytes": replicated_bytes, "incomplete": incomplete,
+            "history_bytes": history.bytes, "history_files": history.files,
         });
         out.print_result(&text, &value)
     };

@@ -75,8 +75,10 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
         format!("until {}; `cairn trash empty` frees it now", output::time(until))
     });
     let cold = status.cold.clone().unwrap_or_default();
+    let history = cluster.history_usage("/").await?.replicated_bytes;
     let rows = [
         ("files", status.file_bytes, String::new()),
+        ("versions", history, "of the above, noncurrent versions in S3 buckets".to_owned()),
         ("trash", status.trash_bytes, until),
         ("uploads", status.upload_bytes, String::new()),
         (
@@ -130,6 +132,7 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
             "quarantine_bytes": quarantine, "other_bytes": other_or_reserved, "dead_bytes": status.dead_bytes, "media": media,
             "snapshot_bytes": status.snapshot_bytes, "coded_bytes": cold.coded_bytes, "saved_bytes": cold.saved_bytes,
             "parity_bytes": cold.parity_bytes, "dead_member_bytes": cold.dead_bytes, "compression_saved_bytes": compressed,
+            "history_bytes": history,
         }),
     ))
 }

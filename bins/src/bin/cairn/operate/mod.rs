@@ -21,3 +21,4 @@ pub(crate) mod space;
 pub(crate) mod stats;
 pub(crate) mod status;
 mod tolerance;
+pub(crate) mod versioning;

@@ -1,4 +1,4 @@
-//! Finds the snapshots, delegations and open tails below a directory without visiting those elsewhere.
+//! Finds the snapshots, delegations, open tails and buckets below a directory without visiting those elsewhere.
 //!
 //! The index holds the marked nodes and the paths that lead to them. Moving a tree only changes the paths
 //! above it, however many marks it contains.
@@ -19,9 +19,11 @@ pub(crate) enum Mark {
     Revoked,
     /// A file with an open tail, or one of its hard links.
     Tail,
+    /// A versioned bucket.
+    Bucket,
 }
 
-const ALL_MARKS: [Mark; 4] = [Mark::Snapshots, Mark::Delegated, Mark::Revoked, Mark::Tail];
+const ALL_MARKS: [Mark; 5] = [Mark::Snapshots, Mark::Delegated, Mark::Revoked, Mark::Tail, Mark::Bucket];
 
 /// Stands in for the child in the entry of a node that has the mark itself.
 const ITSELF: FileId = NOWHERE;

@@ -28,10 +28,7 @@ impl Namespace {
             ..FileStatus::default()
         };
         status.set_times(node.modified, node.changed);
-        if let Some(notes) = self.metadata.get(&key(id.0)) {
-            status.notes = String::from_utf8_lossy(notes).into_owned();
-        }
-        self.mark_security_xattrs(&mut status);
+        self.fill_metadata(node, &mut status);
         match &node.kind {
             Kind::Directory(directory) => status.length = directory.entries,
             Kind::HardLink(_) => status.directory = false,
@@ -53,6 +50,20 @@ impl Namespace {
             }
         }
         status
+    }
+
+    /// Adds the object metadata, and what follows from extended attributes. Most nodes have none of the
+    /// latter, and need only one search.
+    fn fill_metadata(&self, node: &Node, status: &mut FileStatus) {
+        let prefix = key(status.node.0);
+        let mut rows = self.metadata.from(&prefix);
+        while let Some((key, value)) = rows.next().filter(|(key, _)| key.starts_with(&prefix)) {
+            if key.len() > prefix.len() {
+                self.mark_security_xattrs(status);
+                return self.fill_version(node, status);
+            }
+            status.notes = String::from_utf8_lossy(value).into_owned();
+        }
     }
 
     /// Returns a node's link count, excluding names in the trash.

@@ -59,7 +59,7 @@ impl TwoUsers {
     fn class_after_restore(&mut self, top: &str, path: &str) -> ClassSetting {
         self.fixture.ok(delete("root", path, false));
         self.fixture.ok(restore_snapshot("root", top, "then", "undo"));
-        self.fixture.checkpointed().class_status(&caller("root"), path).unwrap().keeping
+        self.fixture.checkpointed().class_status(&caller("root"), path, 3).unwrap().keeping
     }
 }
 

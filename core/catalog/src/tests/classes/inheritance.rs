@@ -42,7 +42,7 @@ fn a_floor_ends_when_the_owner_moves_the_file_sets_its_class_or_erases_it() {
 fn a_floor_applies_after_the_last_class_was_removed() {
     let mut fixture = with_floor();
     fixture.ok(set_class("ann", "/a", None));
-    let status = fixture.catalog.class_status(&caller("ann"), "/b/f").unwrap();
+    let status = fixture.catalog.class_status(&caller("ann"), "/b/f", 3).unwrap();
     assert_eq!((status.from.as_str(), status.keeping), ("/b/f", standard(5)));
     assert_eq!(fixture.catalog.pack_key(fixture.id_of("/b/f")), PackKey::of_class(standard(5), 0));
 }
@@ -57,7 +57,7 @@ fn a_replacement_takes_over_the_class_and_its_age_unless_it_has_its_own() {
         fixture.ok(set_cold("/old", DAY, false));
         fixture.ok(set_class("ann", "/new", own));
         fixture.ok(rename("ann", "/new", "/old", true));
-        let status = fixture.catalog.class_status(&caller("ann"), "/old").unwrap();
+        let status = fixture.catalog.class_status(&caller("ann"), "/old", 3).unwrap();
         let cold = ClassSetting { class: StorageClass::Cold, replicas: 3 };
         assert_eq!((status.keeping, status.cold_after_ms), (own.unwrap_or(cold), age));
     }
@@ -131,7 +131,7 @@ fn an_overwrite_needs_level_8_and_keeps_the_attributes() {
 
 impl Fixture {
     fn class_at(&self, path: &str) -> ClassSetting {
-        self.catalog.class_status(&caller("root"), path).unwrap().keeping
+        self.catalog.class_status(&caller("root"), path, 3).unwrap().keeping
     }
 }
 

@@ -25,7 +25,10 @@ plain_enum!(
         CursorExpired,
         StandbyDiverged,
         MirrorFenced,
-        StandbyIncomplete
+        StandbyIncomplete,
+        VersionLocked,
+        VersioningState,
+        NoObjectLock
     }
 );
 

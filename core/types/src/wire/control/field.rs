@@ -11,7 +11,7 @@ use crate::id::{
     Address, BootId, ChunkId, ChunkVersion, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId,
     RequestId, ServerId, SessionId, TrashId, UploadId, VolumeId, WriterId,
 };
-use crate::message::{KeyId, PackKey};
+use crate::message::{KeyId, PackKey, VersionId};
 use crate::time::UnixMs;
 
 macro_rules! identical {
@@ -59,7 +59,7 @@ macro_rules! newtypes {
 identical!(u32, u64, i64, bool);
 narrowed!(u8, u16);
 newtypes!(u32: ChunkVersion);
-newtypes!(u64: PackKey);
+newtypes!(u64: PackKey, VersionId);
 newtypes!(u64: BootId, ChunkId, ClientId, ClusterId, ExclusiveWriter, FileId, ProcessId, RequestId, ServerId, SessionId, TrashId,
     UnixMs, UploadId, VolumeId, WriterId);
 

@@ -15,6 +15,7 @@ mod quota;
 mod rpc;
 mod session;
 mod standby;
+mod versions;
 
 pub use envelope::{decode_control, decode_reply, encode_control, encode_reply};
 pub use rpc::{RequestOptions, Rpc, request_from_proto, request_to_proto};

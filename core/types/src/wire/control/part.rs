@@ -49,7 +49,7 @@ record!(StorageOptions = proto::StorageOptions { replication, quorum, chunk_byte
 record!(FileStatus = proto::FileStatus {
     path, id, directory, length, mode, owner, group, modified, replication, chunk_bytes, extents, crc,
     growing, unsummed, notes, node, kind, changed, names, pack_key, acl, default_acl,
-    modified_ns, changed_ns, holes, write_access, has_security_xattrs, has_capability
+    modified_ns, changed_ns, holes, write_access, has_security_xattrs, has_capability, version, versioning
 } and escaped_target max 10_000 as encode_status, decode_status);
 
 /// Earlier releases assume that the checksum is known unless the file is growing, so a file without a
@@ -79,14 +79,30 @@ impl Wire<Option<proto::WriteAccess>> for WriteAccess {
             room,
             has_writer,
             has_exclusive_writer,
+            is_read_only,
         } = *self;
-        Some(proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer, has_exclusive_writer })
-            .filter(|access| *access != Default::default())
+        Some(proto::WriteAccess {
+            is_denied,
+            is_blocked,
+            quota,
+            room,
+            has_writer,
+            has_exclusive_writer,
+            is_read_only,
+        })
+        .filter(|access| *access != Default::default())
     }
 
     fn from_proto(access: Option<proto::WriteAccess>, _field: &'static str) -> Result<Self, ConvertError> {
-        let proto::WriteAccess { is_denied, is_blocked, quota, room, has_writer, has_exclusive_writer } =
-            access.unwrap_or_default();
+        let proto::WriteAccess {
+            is_denied,
+            is_blocked,
+            quota,
+            room,
+            has_writer,
+            has_exclusive_writer,
+            is_read_only,
+        } = access.unwrap_or_default();
         Ok(WriteAccess {
             is_denied,
             is_blocked,
@@ -94,6 +110,7 @@ impl Wire<Option<proto::WriteAccess>> for WriteAccess {
             room,
             has_writer,
             has_exclusive_writer,
+            is_read_only,
         })
     }
 }

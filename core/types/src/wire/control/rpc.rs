@@ -148,6 +148,7 @@ variants! {
     unit Done;
     value Status, Trashed, Restored, Grant, Sealed, Located, Taken, Cluster, Pack, Lock, Users, ClassProgress, Changed,
         Usage, FileSystem, SmallFiles, LogRecovery, Compaction, FeedPage, LocatedEntries;
+    VersionsChanged(proto::VersionOutcomes) { outcomes }
     Feeds(proto::Feeds) { feeds }
     Standbys(proto::Standbys) { cluster, standbys }
     ChangedNodes(proto::ChangedNodes) { nodes, next }

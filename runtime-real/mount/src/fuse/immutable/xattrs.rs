@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use cairn_client::{ClientError, MasterError, MasterReply, MasterRequest};
+use cairn_client::{ClientError, MasterError};
 use cairn_core_mount::ROOT;
 use cairn_core_mount::calls::{Failure, is_missing};
 use cairn_core_mount::immutable::Tree;
@@ -66,9 +66,8 @@ impl Immutable {
     async fn stored_xattrs(&self, number: u64) -> Result<Option<Vec<Xattr>>> {
         let tree = Tree::new(self);
         let file = tree.with_cache(|cache| cache.file(number)).map_err(errno_of)?;
-        let stored = match self.cluster.master(MasterRequest::Xattrs { file }).await {
-            Ok(MasterReply::Xattrs { attributes }) => Ok(Some(attributes)),
-            Ok(other) => unreachable!("unexpected response to Xattrs: {other:?}"),
+        let stored = match self.cluster.xattrs(file).await {
+            Ok(attributes) => Ok(Some(attributes)),
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => Ok(None),
             Err(error) if is_missing(&error) => Err(Failure::Stale),
             Err(error) => Err(Failure::Cluster(error)),
