@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use s3s::dto::{Metadata, Tagging};
 use s3s::{S3Result, s3_error};
 
-use crate::responses::ONLY_VERSION;
-
 /// The maximum number of entries in one page of a listing.
 pub(crate) const MAX_KEYS: i32 = 1_000;
 /// The maximum number of tags on an object, and the maximum size of its user metadata in bytes.
@@ -14,17 +12,12 @@ const MAX_TAGS: usize = 10;
 const MAX_METADATA: usize = 2 * 1024;
 const MAX_BUCKET_TAGS: usize = 50;
 
-/// Rejects a request for encryption with particular keys or for object locking, which the gateway cannot
-/// provide. `http::unsupported` decides on `AES256`.
+/// Rejects a request for encryption with particular keys, which the gateway cannot provide.
+/// `http::unsupported` decides on `AES256`.
 macro_rules! reject_unsupported {
     ($input:expr) => {
-        let encrypts = $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some();
-        let locks = $input.object_lock_mode.is_some() || $input.object_lock_legal_hold_status.is_some();
-        if encrypts || locks {
-            return Err(s3_error!(
-                NotImplemented,
-                "server-side encryption and object locking are not supported"
-            ));
+        if $input.sse_customer_algorithm.is_some() || $input.ssekms_key_id.is_some() {
+            return Err(s3_error!(NotImplemented, "encryption with particular keys is not supported"));
         }
     };
 }
@@ -107,13 +100,5 @@ pub(crate) fn limit(requested: Option<i32>) -> S3Result<i32> {
     match requested {
         Some(..0) => Err(s3_error!(InvalidArgument, "the page size must not be negative")),
         requested => Ok(requested.unwrap_or(MAX_KEYS).min(MAX_KEYS)),
-    }
-}
-
-/// Rejects any version id but `null`, because buckets are unversioned.
-pub(crate) fn check_version(version_id: Option<&str>) -> S3Result<()> {
-    match version_id {
-        None | Some(ONLY_VERSION) => Ok(()),
-        Some(_) => Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported")),
     }
 }

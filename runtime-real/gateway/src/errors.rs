@@ -34,6 +34,16 @@ pub(crate) fn s3_error_for(error: ClientError, bucket: &str) -> S3Error {
             });
             quota_exceeded(format!("quota exceeded{}", detail.unwrap_or_default()))
         }
+        ClientError::Master(cause) if cause.reason() == Some(Reason::VersionLocked) => {
+            s3_error!(AccessDenied, "a retention or a legal hold protects this version")
+        }
+        ClientError::Master(cause) if cause.reason() == Some(Reason::NoObjectLock) => no_object_lock(),
+        ClientError::Master(cause) if cause.reason() == Some(Reason::VersioningState) => {
+            s3_error!(InvalidBucketState, "{text}")
+        }
+        ClientError::Master(cause) if cause.is_versioned() => {
+            s3_error!(AccessDenied, "this change would bypass the history of a versioned bucket")
+        }
         ClientError::Master(cause) if cause.reason() == Some(Reason::ReadOnlySnapshot) => {
             s3_error!(AccessDenied, "read-only: this is a snapshot, or the standby of a mirror")
         }
@@ -53,6 +63,10 @@ pub(crate) fn s3_error_for(error: ClientError, bucket: &str) -> S3Error {
 
 pub(crate) fn quota_exceeded(message: String) -> S3Error {
     custom("QuotaExceeded", StatusCode::FORBIDDEN, message)
+}
+
+pub(crate) fn no_object_lock() -> S3Error {
+    s3_error!(InvalidRequest, "the bucket has no object lock configuration")
 }
 
 pub(crate) fn bucket_exists(is_own: bool) -> S3Error {

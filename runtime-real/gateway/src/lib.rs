@@ -34,6 +34,7 @@ mod sweep;
 mod tls;
 mod ttl_cache;
 mod uploads;
+mod versions;
 
 pub use access::network::Network;
 pub use access::scope::{Right, Scope};

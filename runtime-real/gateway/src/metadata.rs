@@ -1,9 +1,10 @@
 //! S3 attributes that a file has no field for. They are stored as JSON in the file's object metadata.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::http::{HeaderName, HeaderValue};
-use cairn_client::FileStatus;
+use cairn_client::{FileStatus, ObjectLock};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
 use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
@@ -115,6 +116,9 @@ pub(crate) struct Upload {
     /// The permission bits that the object's ACL gives the bucket's owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) owner_bits: u16,
+    /// The lock that the object gets.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) lock: Option<ObjectLock>,
     /// The user who began the upload, if a policy let it run as the bucket's owner.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) initiator: Option<String>,
@@ -197,10 +201,18 @@ pub(crate) fn etag(status: &FileStatus, metadata: &ObjectMetadata) -> ETag {
 /// Returns a file's modification time.
 pub(crate) fn modified(status: &FileStatus) -> Timestamp {
     // Truncate to seconds, because S3 clients compare it with HTTP dates.
+    modified_second(status).into()
+}
+
+/// Like `modified`, to the millisecond.
+pub(crate) fn modified_precisely(status: &FileStatus) -> Timestamp {
+    (modified_second(status) + Duration::from_millis(status.modified.0 % 1000)).into()
+}
+
+fn modified_second(status: &FileStatus) -> SystemTime {
     let seconds = status.modified_at().seconds.clamp(*DATES.start(), *DATES.end());
-    let epoch = std::time::UNIX_EPOCH;
-    let distance = std::time::Duration::from_secs(seconds.unsigned_abs());
-    Timestamp::from(if seconds < 0 { epoch - distance } else { epoch + distance })
+    let distance = Duration::from_secs(seconds.unsigned_abs());
+    if seconds < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
 }
 
 /// Returns the S3 checksum type: full-object or composite.

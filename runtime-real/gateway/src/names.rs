@@ -37,6 +37,11 @@ impl ObjectPath {
     pub(crate) fn key(&self) -> &str {
         &self.path[self.bucket.len() + 1..]
     }
+
+    /// Whether the key has a history if its bucket is versioned.
+    pub(crate) fn can_have_versions(&self) -> bool {
+        !self.is_directory && !is_in_snapshot(self.key())
+    }
 }
 
 impl Root {
@@ -82,6 +87,11 @@ impl Root {
         };
         Ok(ObjectPath { path: format!("{bucket}/{key}"), bucket, is_directory })
     }
+}
+
+/// Whether a key or a prefix leads through a directory's snapshots.
+pub(crate) fn is_in_snapshot(key: &str) -> bool {
+    key.split_inclusive('/').any(|name| name == SNAPSHOTS)
 }
 
 /// Whether a valid key can start with `directories`, a sequence of names that each end with a slash.

@@ -12,7 +12,7 @@ use s3s::{S3Response, S3Result, s3_error};
 use crate::access::User;
 use crate::errors::s3_error_for;
 use crate::metadata::{ObjectMetadata, etag, modified};
-use crate::objects::listing::{Directories, ListQuery, Listed, MAX_KEYS_SCANNED, list};
+use crate::objects::listing::{Directories, History, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_public_bucket};
 use crate::ttl_cache::TtlCache;
 
@@ -125,7 +125,7 @@ impl Encoding {
 }
 
 /// Logs at most one line for each user in a few seconds.
-fn warn_of_omission(user: &str, directory: &str) {
+pub(crate) fn warn_of_omission(user: &str, directory: &str) {
     static RECENT: LazyLock<TtlCache<()>> = LazyLock::new(TtlCache::default);
     if RECENT.get(user).is_none() {
         RECENT.put(user, ());
@@ -207,6 +207,8 @@ impl User {
         query: ListQuery,
         encoding: &Encoding,
     ) -> S3Result<Page> {
+        let history = if self.versioning().is_some() { History::Skipped } else { History::Absent };
+        let query = ListQuery { history, ..query };
         let (listed, next) = list(self, &self.root.bucket(bucket), &query, MAX_KEYS_SCANNED).await?;
         let mut contents = Vec::new();
         let mut common = Vec::new();
@@ -258,23 +260,6 @@ pub(crate) fn parts_of(metadata: &ObjectMetadata, after: i32, max: i32) -> GetOb
         next_part_number_marker: page.last().and_then(|last| last.part_number),
         is_truncated: Some(later.next().is_some()),
         parts: Some(page),
-    }
-}
-
-/// The version id that S3 uses for objects in an unversioned bucket.
-pub(crate) const ONLY_VERSION: &str = "null";
-
-pub(crate) fn only_version(object: Object) -> ObjectVersion {
-    ObjectVersion {
-        key: object.key,
-        e_tag: object.e_tag,
-        is_latest: Some(true),
-        last_modified: object.last_modified,
-        owner: object.owner,
-        size: object.size,
-        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
-        version_id: Some(ONLY_VERSION.to_owned()),
-        ..ObjectVersion::default()
     }
 }
 

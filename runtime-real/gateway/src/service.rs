@@ -10,23 +10,24 @@ use crate::access::{Caller, User, owner_bits};
 use crate::buckets::calls::{minimum_size, stamped};
 use crate::buckets::creating;
 use crate::buckets::storage::{from_xml, to_xml};
-use crate::checks::{bucket_tags, check_tags, limit, tag_pairs};
+use crate::checks::{bucket_tags, limit, tag_pairs};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
 use crate::encryption;
 use crate::errors::s3_error_for;
 use crate::http::access_log::BareEtag;
-use crate::metadata::{self, ObjectMetadata, etag, modified};
+use crate::metadata::{self, etag, modified};
 use crate::names::is_bucket;
 use crate::objects::listing::{Directories as _, ListQuery};
 use crate::objects::{copying, deleting, reading, writing};
 use crate::permissions::is_public_bucket;
 use crate::responses::{
-    ApiResult, Encoding, ONLY_VERSION, PolicyAccess, bytes, grants, only_version, owner, parts_of,
-    read_token, respond, tag_set,
+    ApiResult, Encoding, PolicyAccess, bytes, grants, owner, parts_of, read_token, respond, tag_set,
 };
 use crate::store::{Store, set_mode};
 use crate::uploads;
+use crate::versions::reading::Attribute;
+use crate::versions::{self, locks, with_version};
 use cairn_core_types::page::EntryPage;
 
 /// The maximum number of buckets in one page.
@@ -128,15 +129,13 @@ impl S3 for Store {
 
     async fn get_object_acl(&self, req: S3Request<GetObjectAclInput>) -> ApiResult<GetObjectAclOutput> {
         let user = User::of(&req.extensions)?;
-        let (status, _) = user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
+        let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
+        let (status, _) = user.readable_version(&object).await?;
         let is_public = user.is_public_by_policy(&req.input.key);
         let policy = if is_public { PolicyAccess::Public } else { PolicyAccess::Restricted };
         let grants = Some(grants(&user.bucket(&req.input.bucket).await?, Some(&status), policy));
-        respond(GetObjectAclOutput {
-            grants,
-            owner: Some(owner(&status.owner)),
-            ..GetObjectAclOutput::default()
-        })
+        let output = GetObjectAclOutput { grants, owner: Some(owner(&status.owner)), request_charged: None };
+        Ok(with_version(output, user.found_id(&object, &status).await?))
     }
 
     async fn put_bucket_acl(&self, req: S3Request<PutBucketAclInput>) -> ApiResult<PutBucketAclOutput> {
@@ -156,8 +155,11 @@ impl S3 for Store {
             return Err(grants_unsupported());
         };
         let object = self.root.object_path(&input.bucket, &input.key)?;
-        let (status, metadata) = user.readable(&object).await?;
-        match user.object_mode(Some(acl.as_str()), &input.bucket, &input.key).await? {
+        let (status, metadata) = user.readable_version(&object).await?;
+        let version_id = user.found_id(&object, &status).await?;
+        let mode = user.object_mode(Some(acl.as_str()), &input.bucket, &input.key).await?;
+        let (user, object) = user.editor_of(&object, &status, Attribute::Acl)?;
+        match mode {
             Some(mode) if status.directory => user.set_marker_mode(&object, metadata, mode).await?,
             Some(mode) => drop(
                 set_mode(&user.cluster, &status, mode)
@@ -166,7 +168,7 @@ impl S3 for Store {
             ),
             None => user.apply_owner_acl(&status, owner_bits(Some(&acl))).await?,
         }
-        respond(PutObjectAclOutput::default())
+        Ok(with_version(PutObjectAclOutput::default(), version_id))
     }
 
     async fn get_bucket_tagging(
@@ -401,8 +403,10 @@ impl S3 for Store {
         req: S3Request<GetObjectTaggingInput>,
     ) -> ApiResult<GetObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
-        let (_, metadata) = user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
-        respond(GetObjectTaggingOutput { tag_set: tag_set(metadata.tags), version_id: None })
+        let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
+        let (status, metadata) = user.readable_version(&object).await?;
+        let version_id = user.found_id(&object, &status).await?;
+        respond(GetObjectTaggingOutput { tag_set: tag_set(metadata.tags), version_id })
     }
 
     async fn put_object_tagging(
@@ -411,12 +415,9 @@ impl S3 for Store {
     ) -> ApiResult<PutObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
         let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
-        // Require read permission: without it the existing metadata is hidden, and the update would erase it.
-        let (status, metadata) = user.readable(&object).await?;
-        Conditions::of(&req.extensions).check_changing(&status, &metadata)?;
-        let tags = check_tags(tag_pairs(req.input.tagging))?;
-        user.put_object_metadata(&object, &ObjectMetadata { tags, ..metadata }, &status).await?;
-        respond(PutObjectTaggingOutput::default())
+        let tags = tag_pairs(req.input.tagging);
+        let version_id = user.put_tags(&object, &Conditions::of(&req.extensions), tags).await?;
+        respond(PutObjectTaggingOutput { version_id })
     }
 
     async fn delete_object_tagging(
@@ -425,10 +426,8 @@ impl S3 for Store {
     ) -> ApiResult<DeleteObjectTaggingOutput> {
         let user = User::of(&req.extensions)?;
         let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
-        let (status, metadata) = user.readable(&object).await?;
-        Conditions::of(&req.extensions).check_changing(&status, &metadata)?;
-        user.put_object_metadata(&object, &ObjectMetadata { tags: Vec::new(), ..metadata }, &status).await?;
-        respond(DeleteObjectTaggingOutput::default())
+        let version_id = user.put_tags(&object, &Conditions::of(&req.extensions), Vec::new()).await?;
+        respond(DeleteObjectTaggingOutput { version_id })
     }
 
     async fn create_multipart_upload(
@@ -475,27 +474,63 @@ impl S3 for Store {
         &self,
         req: S3Request<ListObjectVersionsInput>,
     ) -> ApiResult<ListObjectVersionsOutput> {
-        let input = req.input;
-        let user = User::of(&req.extensions)?;
-        let limit = limit(input.max_keys)?;
-        let encoding = Encoding::parse(&input.encoding_type)?;
-        let query = ListQuery::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
-        let page = user.objects(&input.bucket, query, &encoding).await?;
-        let next = page.next.map(|next| encoding.of(&next));
-        respond(ListObjectVersionsOutput {
-            name: Some(input.bucket),
-            prefix: Some(encoding.of(&input.prefix.unwrap_or_default())),
-            key_marker: Some(encoding.of(&input.key_marker.unwrap_or_default())),
-            delimiter: encoding.of_delimiter(input.delimiter),
-            max_keys: Some(limit),
-            is_truncated: Some(next.is_some()),
-            next_version_id_marker: next.as_ref().map(|_| ONLY_VERSION.to_owned()),
-            next_key_marker: next,
-            versions: Some(page.contents.into_iter().map(only_version).collect()),
-            common_prefixes: Some(page.common),
-            encoding_type: input.encoding_type,
-            ..ListObjectVersionsOutput::default()
-        })
+        versions::listing::list_versions(req).await
+    }
+
+    async fn get_bucket_versioning(
+        &self,
+        req: S3Request<GetBucketVersioningInput>,
+    ) -> ApiResult<GetBucketVersioningOutput> {
+        versions::buckets::get_versioning(req)
+    }
+
+    async fn put_bucket_versioning(
+        &self,
+        req: S3Request<PutBucketVersioningInput>,
+    ) -> ApiResult<PutBucketVersioningOutput> {
+        versions::buckets::put_versioning(self, req).await
+    }
+
+    async fn get_object_lock_configuration(
+        &self,
+        req: S3Request<GetObjectLockConfigurationInput>,
+    ) -> ApiResult<GetObjectLockConfigurationOutput> {
+        versions::buckets::get_lock_configuration(req)
+    }
+
+    async fn put_object_lock_configuration(
+        &self,
+        req: S3Request<PutObjectLockConfigurationInput>,
+    ) -> ApiResult<PutObjectLockConfigurationOutput> {
+        versions::buckets::put_lock_configuration(self, req).await
+    }
+
+    async fn get_object_retention(
+        &self,
+        req: S3Request<GetObjectRetentionInput>,
+    ) -> ApiResult<GetObjectRetentionOutput> {
+        locks::get_retention(req).await
+    }
+
+    async fn put_object_retention(
+        &self,
+        req: S3Request<PutObjectRetentionInput>,
+    ) -> ApiResult<PutObjectRetentionOutput> {
+        locks::put_retention(req).await
+    }
+
+    async fn get_object_legal_hold(
+        &self,
+        req: S3Request<GetObjectLegalHoldInput>,
+    ) -> ApiResult<GetObjectLegalHoldOutput> {
+        locks::get_legal_hold(req).await
+    }
+
+    async fn put_object_legal_hold(
+        &self,
+        req: S3Request<PutObjectLegalHoldInput>,
+    ) -> ApiResult<PutObjectLegalHoldOutput> {
+        locks::put_legal_hold(req).await
     }
 
     async fn get_object_attributes(
@@ -503,14 +538,15 @@ impl S3 for Store {
         req: S3Request<GetObjectAttributesInput>,
     ) -> ApiResult<GetObjectAttributesOutput> {
         let user = User::of(&req.extensions)?;
-        let (status, metadata) =
-            user.readable(&self.root.object_path(&req.input.bucket, &req.input.key)?).await?;
+        let object = self.root.object_path(&req.input.bucket, &req.input.key)?;
+        let (status, metadata) = user.readable_version(&object).await?;
         // One header may list several attributes.
         let requested =
             || req.input.object_attributes.iter().flat_map(|requested| requested.as_str().split(','));
         let is_requested = |name| requested().any(|requested| requested.trim() == name);
         let mut output =
             GetObjectAttributesOutput { last_modified: Some(modified(&status)), ..Default::default() };
+        output.version_id = user.found_id(&object, &status).await?;
         output.e_tag = is_requested(ObjectAttributes::ETAG).then(|| etag(&status, &metadata));
         output.object_size = is_requested(ObjectAttributes::OBJECT_SIZE).then_some(bytes(&status) as i64);
         output.storage_class = is_requested(ObjectAttributes::STORAGE_CLASS)
@@ -536,6 +572,5 @@ impl S3 for Store {
         get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
         get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;
         get_bucket_notification_configuration(GetBucketNotificationConfigurationInput) -> GetBucketNotificationConfigurationOutput;
-        get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
     }
 }

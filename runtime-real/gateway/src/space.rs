@@ -178,7 +178,9 @@ impl User {
             }
             None => 0,
         };
-        let free = free.saturating_add(self.length_at(&object.path).await).saturating_sub(other_parts);
+        let keeps_replaced = self.versioning().is_some_and(|state| !state.is_suspended);
+        let replaced = if keeps_replaced { 0 } else { self.length_at(&object.path).await };
+        let free = free.saturating_add(replaced).saturating_sub(other_parts);
         reservation.quota = Some((free, limit));
         Ok(())
     }

@@ -8,7 +8,7 @@ use cairn_client::{
     ClientError, Cluster, FileKind, FileStatus, FileWriter, MasterError, MasterRequest, Replaces,
 };
 use cairn_core_types::access::acl::{Acl, STICKY};
-use cairn_core_types::message::PackKey;
+use cairn_core_types::message::{PackKey, is_reserved_key};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Semaphore;
@@ -114,7 +114,7 @@ impl Store {
     }
 }
 
-fn not_readable() -> S3Error {
+pub(crate) fn not_readable() -> S3Error {
     s3_error!(AccessDenied, "you do not have permission to read this object")
 }
 
@@ -133,7 +133,9 @@ impl User {
         let missing = || s3_error!(NoSuchKey, "no such object");
         let status = match self.cluster.stat(&object.path).await {
             // A component of the path is a file, so the object cannot exist.
-            Err(ClientError::Master(MasterError::NotADirectory(_))) => return Err(missing()),
+            Err(ClientError::Master(MasterError::NotADirectory(_))) => {
+                return Err(self.displaced(object).await);
+            }
             Err(error) if is_missing(&error) => return Err(self.absent(object).await),
             status => status.map_err(|error| s3_error_for(error, &object.bucket))?,
         };
@@ -145,7 +147,7 @@ impl User {
         let metadata = ObjectMetadata::of(&status);
         let is_object =
             if object.is_directory { status.directory && metadata.marker } else { !status.directory };
-        if is_object { Ok((status, metadata)) } else { Err(missing()) }
+        if is_object { Ok((status, metadata)) } else { Err(self.displaced(object).await) }
     }
 
     /// Resolves a symbolic link to an object. A link that leaves its bucket is ignored, because the bucket
@@ -153,7 +155,9 @@ impl User {
     pub(crate) async fn follow(&self, bucket: &str, link: &str) -> Option<FileStatus> {
         let found = self.cluster.stat_target(link).await.ok()?;
         let key = found.path.strip_prefix(bucket)?.strip_prefix('/')?;
-        (found.kind == FileKind::Regular && !found.directory && self.may_reach(key)).then_some(found)
+        let is_history = is_reserved_key(key) && found.write_access.is_read_only;
+        let is_object = found.kind == FileKind::Regular && !found.directory && !is_history;
+        (is_object && self.may_reach(key)).then_some(found)
     }
 
     /// Like `find`, but requires read permission, because hashes and metadata reveal information about the
@@ -163,21 +167,37 @@ impl User {
             S3ErrorCode::NoSuchKey if !self.may_learn_absence(object.key()) => not_readable(),
             _ => error,
         })?;
+        self.check_readable(&found.0).map(|()| found)
+    }
+
+    pub(crate) fn check_readable(&self, status: &FileStatus) -> S3Result<()> {
         // A policy grants access by name, and the file's other names are unknown.
-        if self.acts_as_owner() && !found.0.directory && found.0.names > 1 {
+        if self.acts_as_owner() && !status.directory && status.names > 1 {
             return Err(s3_error!(
                 AccessDenied,
                 "a bucket policy does not grant access to a file with hard links"
             ));
         }
-        if self.may(&found.0, READ) { Ok(found) } else { Err(not_readable()) }
+        if self.may(status, READ) { Ok(()) } else { Err(not_readable()) }
     }
 
     /// Returns the error for a missing path: `NoSuchBucket` or `NoSuchKey`.
     pub(crate) async fn absent(&self, object: &ObjectPath) -> S3Error {
         match self.cluster.stat(&object.bucket).await {
             Err(error) if is_missing(&error) => s3_error!(NoSuchBucket, "no such bucket"),
+            Ok(bucket) if bucket.versioning.is_some() && object.can_have_versions() => {
+                Box::pin(self.without_current_version(object)).await
+            }
             _ => s3_error!(NoSuchKey, "no such object"),
+        }
+    }
+
+    /// Returns the error for a key whose path holds, or leads through, something else.
+    async fn displaced(&self, object: &ObjectPath) -> S3Error {
+        if self.has_history(object) {
+            self.absent(object).await
+        } else {
+            s3_error!(NoSuchKey, "no such object")
         }
     }
 

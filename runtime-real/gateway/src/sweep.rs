@@ -111,7 +111,8 @@ pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
             }
             store.remove_abandoned_uploads().await?;
             store.keys.remove_expired().await?;
-            store.buckets.sweep().await
+            store.buckets.sweep().await?;
+            store.remove_unfinished_buckets().await
         };
         let result: cairn_client::Result<()> = result.await;
         if let Err(error) = result {

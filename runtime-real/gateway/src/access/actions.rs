@@ -25,6 +25,8 @@ pub(crate) enum Effect {
     WritesName,
     ChangesTags,
     ChangesMode,
+    /// Changes the retention or the legal hold of a version.
+    ChangesLock,
     /// Continues, inspects or aborts a multipart upload.
     OnUpload,
 }
@@ -160,6 +162,16 @@ pub(crate) const DELETE_OBJECT: Action = Action::on_object("DeleteObject", Right
 pub(crate) const DELETE_VERSION: Action =
     Action::on_object("DeleteObjectVersion", Right::Purge, Effect::WritesName)
         .or_denied_by(&["DeleteObject"]);
+pub(crate) const GET_RETENTION: Action =
+    Action::on_object("GetObjectRetention", Right::Read, Effect::ReadsObject);
+pub(crate) const GET_LEGAL_HOLD: Action = Action { name: "GetObjectLegalHold", ..GET_RETENTION };
+pub(super) const PUT_RETENTION: Action =
+    Action::on_object("PutObjectRetention", Right::Write, Effect::ChangesLock);
+pub(super) const PUT_LEGAL_HOLD: Action = Action { name: "PutObjectLegalHold", ..PUT_RETENTION };
+// A lock must also bind the user who stored the version.
+pub(super) const RELEASE_HOLD: Action =
+    Action { right: Some(Right::Admin), needs: Needs::Ownership, ..PUT_LEGAL_HOLD };
+pub(super) const BYPASS_GOVERNANCE: Action = Action { name: "BypassGovernanceRetention", ..RELEASE_HOLD };
 pub(crate) const PUT_POLICY: Action = Action::administers("PutBucketPolicy");
 pub(super) const GET_POLICY: Action = Action::administers("GetBucketPolicy");
 pub(super) const DELETE_POLICY: Action = Action::administers("DeleteBucketPolicy");

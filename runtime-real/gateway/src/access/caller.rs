@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use cairn_client::Identity;
+use cairn_client::{Identity, VersionId};
+use cairn_core_types::message::is_reserved_key;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use super::actions::{Action, Effect, Needs};
@@ -15,8 +16,9 @@ use crate::conditions::Conditions;
 use crate::errors::{is_denied, s3_error_for};
 use crate::keys::NOBODY;
 use crate::names::MAX_KEY;
-use crate::permissions::{READ, WRITE};
+use crate::permissions::READ;
 use crate::store::Store;
+use crate::versions::reading::Attribute;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Acting {
@@ -32,6 +34,11 @@ pub(crate) struct Caller {
     operation: &'static Operation,
     /// The multipart upload that the request names.
     upload: Option<String>,
+}
+
+/// Whether the target is a key that only a bucket without versioning can have.
+fn is_reserved(target: Target<'_>) -> bool {
+    matches!(target, Target::Object(key) if is_reserved_key(key))
 }
 
 impl From<Refusal> for S3Error {
@@ -100,7 +107,8 @@ impl Caller {
         target: Target<'_>,
         features: &[Feature],
     ) -> S3Result<User> {
-        let user = self.choose_user(self.operation.main_action(features), name, bucket, target).await?;
+        let action = self.operation.main_action(features);
+        let user = self.choose_user(action, name, bucket, target, Feature::version_in(features)).await?;
         for feature in features {
             self.require(&user, *feature, target).await?;
         }
@@ -108,13 +116,18 @@ impl Caller {
     }
 
     /// Permits reading the source of a copy, and returns the user as whom it is read.
-    pub(crate) async fn authorize_source(&self, name: &str, key: &str, has_version: bool) -> S3Result<User> {
+    pub(crate) async fn authorize_source(
+        &self,
+        name: &str,
+        key: &str,
+        version: Option<VersionId>,
+    ) -> S3Result<User> {
         let action = self.operation.action_for(Feature::Source);
         let action = action.ok_or_else(|| s3_error!(AccessDenied, "this operation has no source"))?;
-        let action = if has_version { action.on_version() } else { action };
+        let action = if version.is_some() { action.on_version() } else { action };
         let target = Target::Object(key);
         let bucket = self.bucket_for(action, name, target).await?;
-        self.choose_user(action, name, &bucket, target).await
+        self.choose_user(action, name, &bucket, target, version).await
     }
 
     /// Permits the additional action, if any, that a feature needs in a request that runs as `user`.
@@ -131,7 +144,9 @@ impl Caller {
             // The master sees only the owner, whose permissions the policy has not lent for this action.
             Verdict::AsCaller if grant.is_as_owner => {
                 let sender = User::new(&self.store, self.identity(), None);
+                // The sender's access to the current version says nothing about another.
                 action.effect == Effect::ReadsObject
+                    && (grant.version.is_none() || user.versioning().is_none())
                     && Box::pin(self.has_own_access(&sender, action, &grant.name, target)).await
             }
             _ => true,
@@ -160,6 +175,7 @@ impl Caller {
         if has_key
             && action.accepts_cached_bucket()
             && target != Target::UnknownObjects
+            && !is_reserved(target)
             && let Some(bucket) = buckets.cached(name)
             && verdict(Some(&bucket)) == Verdict::AsCaller
         {
@@ -202,6 +218,7 @@ impl Caller {
         name: &str,
         bucket: &Arc<Bucket>,
         target: Target<'_>,
+        version: Option<VersionId>,
     ) -> S3Result<User> {
         let user = |identity, acting: Acting| {
             let requester = self.requester.clone();
@@ -212,11 +229,18 @@ impl Caller {
                 name: name.to_owned(),
                 bucket,
                 is_as_owner: acting == Acting::AsOwner,
+                version,
             };
             User::new(&self.store, identity, Some(grant))
         };
         match decide(&self.requester, &action, Some(name), Some(bucket), target) {
             Verdict::Refuse(refusal) => return Err(refusal.into()),
+            _ if is_reserved(target) && bucket.status.versioning.is_some() => {
+                return Err(s3_error!(
+                    InvalidArgument,
+                    "invalid key: a versioned bucket reserves the names .cairn-versions and .cairn-version-*"
+                ));
+            }
             Verdict::AsCaller => return Ok(user(self.identity(), Acting::AsCaller)),
             Verdict::AsCallerOrOwner => {
                 let caller = user(self.identity(), Acting::AsCaller);
@@ -254,19 +278,26 @@ impl Caller {
                 Ok(directory) => user.may(&directory, READ),
                 Err(error) => !is_denied(&error),
             },
-            Effect::WritesName => user
+            Effect::WritesName | Effect::ChangesLock
+                if user.has_history(&object)
+                    && (action.effect == Effect::ChangesLock || user.version().is_some()) =>
+            {
+                user.check_control(&object, user.version()).await.map_or_else(is_other_error, |()| true)
+            }
+            Effect::WritesName | Effect::ChangesLock => user
                 .check_destination(&object, &Conditions::default())
                 .await
                 .map_or_else(is_other_error, |_| true),
             // An upload continues as the user as whom it began.
             Effect::OnUpload => self.upload.as_ref().is_none_or(|id| user.holds_upload(id)),
-            Effect::ReadsObject | Effect::ChangesTags | Effect::ChangesMode => {
-                user.readable(&object).await.map_or_else(is_other_error, |(status, _)| match action.effect {
-                    Effect::ChangesTags => user.owns(&status) || user.may(&status, WRITE),
-                    Effect::ChangesMode => user.owns(&status),
+            Effect::ReadsObject | Effect::ChangesTags | Effect::ChangesMode => user
+                .readable_version(&object)
+                .await
+                .map_or_else(is_other_error, |(status, _)| match action.effect {
+                    Effect::ChangesTags => user.may_change(&status, Attribute::Tags),
+                    Effect::ChangesMode => user.may_change(&status, Attribute::Acl),
                     _ => true,
-                })
-            }
+                }),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The one table of S3 operations and of all actions that a request needs. An operation that is not listed is
 //! rejected. The table follows "Required permissions for Amazon S3 API operations" in Amazon's user guide.
 
+use cairn_client::VersionId;
 use s3s::dto::ObjectCannedACL;
 
 use super::actions::*;
@@ -24,7 +25,7 @@ pub(crate) enum Handling {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Feature {
     /// A version id. See [`Action::on_version`].
-    Version,
+    Version(VersionId),
     /// A canned ACL that decides who can read the object.
     Acl,
     /// A canned ACL that only gives the bucket's owner access.
@@ -36,9 +37,22 @@ pub(crate) enum Feature {
     Source,
     /// Tags that a copy takes from its source.
     SourceTags,
+    /// A retention for a new version.
+    Retention,
+    /// A legal hold for a new version.
+    LegalHold,
+    /// The release of a legal hold.
+    Release,
+    /// The header that bypasses a governance retention.
+    Bypass,
 }
 
 impl Feature {
+    /// Returns the version that a request with these features names.
+    pub(crate) fn version_in(features: &[Feature]) -> Option<VersionId> {
+        features.iter().find_map(|feature| if let Feature::Version(id) = feature { Some(*id) } else { None })
+    }
+
     /// Returns the features of a request with these headers or form fields.
     pub(crate) fn of(acl: Option<&str>, has_tags: bool, conditions: &Conditions) -> Vec<Feature> {
         let acl = acl.filter(|acl| !acl.is_empty()).map(|acl| match acl {
@@ -77,6 +91,10 @@ const TAGS: Conditional = (Feature::Tags, PUT_OBJECT_TAGS);
 const ETAG: Conditional = (Feature::Etag, GET_OBJECT);
 const SOURCE: Conditional = (Feature::Source, GET_OBJECT);
 const SOURCE_TAGS: Conditional = (Feature::SourceTags, GET_OBJECT_TAGS);
+const RETENTION: Conditional = (Feature::Retention, PUT_RETENTION);
+const HOLD: Conditional = (Feature::LegalHold, PUT_LEGAL_HOLD);
+const RELEASE: Conditional = (Feature::Release, RELEASE_HOLD);
+const BYPASS: Conditional = (Feature::Bypass, BYPASS_GOVERNANCE);
 
 const fn served(name: &'static str, action: Action) -> Operation {
     Operation { name, action, conditional: &[], handling: Handling::Serve }
@@ -89,8 +107,6 @@ const fn per_key(name: &'static str, action: Action) -> Operation {
 const fn absent(name: &'static str, action: Action, code: &'static str) -> Operation {
     Operation { handling: Handling::ReportAbsent(code), ..served(name, action) }
 }
-
-const NO_LOCK: &str = "NoSuchObjectLockConfiguration";
 
 /// Its action only selects between `AccessDenied` and `NotImplemented`.
 static UNSUPPORTED: Operation =
@@ -113,15 +129,28 @@ static OPERATIONS: &[Operation] = &[
     served("GetObjectAttributes", GET_ATTRIBUTES),
     served("GetObjectAcl", GET_OBJECT_ACL),
     served("GetObjectTagging", GET_OBJECT_TAGS),
-    served("PutObject", PUT_OBJECT).with(&[ACL, OWNER_ACL, TAGS, ETAG]),
-    per_key("PostObject", PUT_OBJECT).with(&[ACL, OWNER_ACL, TAGS, ETAG]),
-    served("CopyObject", PUT_OBJECT).with(&[ACL, OWNER_ACL, TAGS, ETAG, SOURCE, SOURCE_TAGS]),
+    served("PutObject", PUT_OBJECT).with(&[ACL, OWNER_ACL, RETENTION, HOLD, TAGS, ETAG]),
+    per_key("PostObject", PUT_OBJECT).with(&[ACL, OWNER_ACL, RETENTION, HOLD, TAGS, ETAG]),
+    served("CopyObject", PUT_OBJECT).with(&[
+        ACL,
+        OWNER_ACL,
+        RETENTION,
+        HOLD,
+        TAGS,
+        ETAG,
+        SOURCE,
+        SOURCE_TAGS,
+    ]),
     served("PutObjectAcl", PUT_OBJECT_ACL),
     served("PutObjectTagging", PUT_OBJECT_TAGS).with(&[ETAG]),
     served("DeleteObjectTagging", DELETE_OBJECT_TAGS).with(&[ETAG]),
-    served("DeleteObject", DELETE_OBJECT).with(&[ETAG]),
-    per_key("DeleteObjects", DELETE_OBJECT).with(&[ETAG]),
-    served("CreateMultipartUpload", PUT_OBJECT).with(&[ACL, OWNER_ACL, TAGS]),
+    served("DeleteObject", DELETE_OBJECT).with(&[ETAG, BYPASS]),
+    per_key("DeleteObjects", DELETE_OBJECT).with(&[ETAG, BYPASS]),
+    served("GetObjectRetention", GET_RETENTION),
+    served("PutObjectRetention", PUT_RETENTION).with(&[BYPASS]),
+    served("GetObjectLegalHold", GET_LEGAL_HOLD),
+    served("PutObjectLegalHold", PUT_LEGAL_HOLD).with(&[RELEASE]),
+    served("CreateMultipartUpload", PUT_OBJECT).with(&[ACL, OWNER_ACL, RETENTION, HOLD, TAGS]),
     served("UploadPart", CONTINUE_UPLOAD),
     served("UploadPartCopy", CONTINUE_UPLOAD).with(&[SOURCE]),
     served("CompleteMultipartUpload", CONTINUE_UPLOAD).with(&[ETAG]),
@@ -134,6 +163,9 @@ static OPERATIONS: &[Operation] = &[
     served("GetBucketNotificationConfiguration", Action::describes("GetBucketNotification")),
     served("GetBucketRequestPayment", Action::describes("GetBucketRequestPayment")),
     served("GetBucketVersioning", Action::describes("GetBucketVersioning")),
+    served("PutBucketVersioning", Action::administers("PutBucketVersioning")),
+    served("GetObjectLockConfiguration", Action::describes("GetBucketObjectLockConfiguration")),
+    served("PutObjectLockConfiguration", Action::administers("PutBucketObjectLockConfiguration")),
     served("PutBucketAcl", Action::administers("PutBucketAcl")),
     served("GetBucketCors", Action::reads_setting("GetBucketCORS")),
     served("PutBucketCors", Action::administers("PutBucketCORS")),
@@ -165,21 +197,6 @@ static OPERATIONS: &[Operation] = &[
     ),
     absent("GetBucketWebsite", Action::describes("GetBucketWebsite"), "NoSuchWebsiteConfiguration"),
     absent(
-        "GetObjectLegalHold",
-        Action::on_object("GetObjectLegalHold", Right::Read, Effect::ReadsObject),
-        NO_LOCK,
-    ),
-    absent(
-        "GetObjectRetention",
-        Action::on_object("GetObjectRetention", Right::Read, Effect::ReadsObject),
-        NO_LOCK,
-    ),
-    absent(
-        "GetObjectLockConfiguration",
-        Action::describes("GetBucketObjectLockConfiguration"),
-        "ObjectLockConfigurationNotFoundError",
-    ),
-    absent(
         "GetPublicAccessBlock",
         Action::describes("GetBucketPublicAccessBlock"),
         "NoSuchPublicAccessBlockConfiguration",
@@ -209,7 +226,7 @@ impl Operation {
 
     /// Returns the action that decides as whom a request runs.
     pub(crate) fn main_action(&self, features: &[Feature]) -> Action {
-        let is_on_version = features.contains(&Feature::Version) && self.action.is_on_object();
+        let is_on_version = Feature::version_in(features).is_some() && self.action.is_on_object();
         if is_on_version { self.action.on_version() } else { self.action }
     }
 
@@ -225,6 +242,7 @@ pub(crate) fn in_policies() -> impl Iterator<Item = Action> {
         .iter()
         .chain(ENCRYPTION_OPERATIONS)
         .map(|operation| operation.action)
+        .chain([BYPASS_GOVERNANCE])
         .filter(|action| action.needs != Needs::Key);
     governed.flat_map(|action| {
         std::iter::once(action).chain(Some(action.on_version()).filter(|versioned| *versioned != action))
@@ -264,12 +282,17 @@ mod tests {
             OPERATIONS.iter().filter(|operation| !matches!(operation.handling, Handling::ReportAbsent(_)))
         {
             let name = format!("`{}`", operation.name);
-            let version = Some((Feature::Version, operation.main_action(&[Feature::Version])));
+            let version = Feature::Version(VersionId::NULL);
+            let version = Some((version, operation.main_action(&[version])));
             let version = version.filter(|(_, action)| *action != operation.action);
             let conditional =
                 operation.conditional.iter().copied().chain(version).map(|(feature, action)| {
                     let label = match feature {
-                        Feature::Version => "A version id",
+                        Feature::Version(_) => "A version id",
+                        Feature::Retention => "A retention",
+                        Feature::LegalHold => "A legal hold",
+                        Feature::Release => "The release of a hold",
+                        Feature::Bypass => "A governance bypass",
                         Feature::Acl => "A canned ACL",
                         Feature::OwnerAcl => "A `bucket-owner-*` ACL",
                         Feature::Tags => "Tags",

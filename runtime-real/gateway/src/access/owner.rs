@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, TrashId};
+use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest};
 use cairn_core_types::access::acl::{Acl, ExtendedAcl};
 use s3s::S3Result;
 use s3s::dto::ObjectCannedACL;
@@ -12,6 +12,7 @@ use super::User;
 use crate::errors::{if_exists, s3_error_for};
 use crate::permissions::{READ, WRITE};
 use crate::store::parent;
+use crate::versions::deleting::Deletion;
 
 /// Returns the permission bits that a canned ACL gives the bucket's owner.
 pub(crate) fn owner_bits(acl: Option<&ObjectCannedACL>) -> u16 {
@@ -82,13 +83,12 @@ impl User {
         overrides.then(|| self.to_root())
     }
 
-    /// Moves files to the trash, each only if it has the given id. The bucket's owner can delete them in
-    /// other users' directories too.
+    /// Like [`User::trash_or_mark`]. The bucket's owner can delete files in other users' directories too.
     pub(crate) async fn delete_files(
         &self,
         files: Vec<(String, Option<FileId>)>,
-    ) -> cairn_client::Result<Vec<Result<TrashId, MasterError>>> {
-        let mut results = self.cluster.delete_files(files.clone()).await?;
+    ) -> cairn_client::Result<Vec<Result<Deletion, MasterError>>> {
+        let mut results = self.trash_or_mark(&files).await?;
         let mut denied = BTreeMap::<&str, Vec<usize>>::new();
         for (at, result) in results.iter().enumerate() {
             if matches!(result, Err(MasterError::PermissionDenied { .. })) {
@@ -98,7 +98,7 @@ impl User {
         for (directory, positions) in denied {
             let Some(root) = self.overriding(directory).await else { continue };
             let retried: Vec<_> = positions.iter().map(|at| files[*at].clone()).collect();
-            for (at, result) in positions.into_iter().zip(root.cluster.delete_files(retried).await?) {
+            for (at, result) in positions.into_iter().zip(root.trash_or_mark(&retried).await?) {
                 results[at] = result;
             }
             Box::pin(root.prune(self.root.bucket_of(directory), directory)).await;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError};
+use cairn_client::{ClientError, Cluster, FileStatus, Identity, MasterError, VersionId};
 use s3s::{S3Result, s3_error};
 
 use super::actions::{Action, Effect, GET_OBJECT, LIST_OBJECTS, PUT_OBJECT_ACL};
@@ -28,6 +28,8 @@ pub(crate) struct Grant {
     pub(super) bucket: Arc<Bucket>,
     /// Whether the request runs as the bucket's owner on the strength of the policy.
     pub(super) is_as_owner: bool,
+    /// The version that the request names.
+    pub(super) version: Option<VersionId>,
 }
 
 impl Grant {
@@ -108,6 +110,18 @@ impl User {
 
     pub(super) fn grant(&self) -> S3Result<&Grant> {
         self.grant.as_deref().ok_or_else(|| s3_error!(AccessDenied, "the request has no authorized bucket"))
+    }
+
+    /// Returns the version for which the request was permitted, if it names one.
+    pub(crate) fn version(&self) -> Option<VersionId> {
+        self.grant.as_ref()?.version
+    }
+
+    /// Whether the sender's key and the bucket's policy would also permit this action on `key`.
+    pub(crate) fn is_permitted(&self, action: &Action, key: &str) -> bool {
+        let is_refused =
+            |grant: &Arc<Grant>| matches!(grant.verdict(action, Target::Object(key)), Verdict::Refuse(_));
+        !self.grant.as_ref().is_some_and(is_refused)
     }
 
     /// Returns a user with the gateway's own permissions.

@@ -13,6 +13,7 @@ use crate::http::xml::Normalized;
 use crate::permissions::bucket_mode_for;
 use crate::responses::{ApiResult, respond};
 use crate::store::{PurgeScope, Store};
+use crate::versions::buckets::state_error;
 
 /// Returns the tags in the body of `CreateBucket`, which `s3s` does not know.
 fn initial_tags(request: &Extensions) -> S3Result<Vec<(String, String)>> {
@@ -30,9 +31,6 @@ pub(crate) async fn create(
     req: S3Request<CreateBucketInput>,
 ) -> ApiResult<CreateBucketOutput> {
     let user = User::of(&req.extensions)?;
-    if req.input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(s3_error!(NotImplemented, "object locking is not supported"));
-    }
     let bucket = store.root.bucket(&req.input.bucket);
     // Such a name is not a valid host name. Existing buckets with one are still served.
     let has_hyphen_by_dot = req.input.bucket.contains(".-") || req.input.bucket.contains("-.");
@@ -43,12 +41,17 @@ pub(crate) async fn create(
     store.check_public(acl)?;
     let tags = initial_tags(&req.extensions)?;
     let mode = bucket_mode_for(acl).unwrap_or(store.bucket_mode);
-    match user.cluster.mkdir(&bucket, false, mode).await {
+    let created = if req.input.object_lock_enabled_for_bucket == Some(true) {
+        Box::pin(store.make_locked_bucket(&user, &bucket, mode)).await?
+    } else {
+        user.cluster.mkdir(&bucket, false, mode).await
+    };
+    match created {
         Err(ClientError::Master(MasterError::AlreadyExists(_))) => {
             let status = user.cluster.stat(&bucket).await.map_err(|error| s3_error_for(error, &bucket))?;
             return Err(bucket_exists(status.owner == user.name));
         }
-        result => result.map_err(|error| s3_error_for(error, &bucket))?,
+        result => result.map_err(|error| state_error(error, &bucket))?,
     }
     store.buckets.invalidate();
     if !tags.is_empty() {

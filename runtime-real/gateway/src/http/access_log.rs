@@ -37,6 +37,10 @@ pub(crate) struct Location(pub(crate) String);
 #[derive(Clone, Debug)]
 pub(crate) struct BareEtag;
 
+/// XML elements that end the response's document, where `s3s` would write them in another order.
+#[derive(Clone, Debug)]
+pub(crate) struct MoreElements(pub(crate) Vec<u8>);
+
 fn set<T>(mutex: &Mutex<T>, value: T) {
     *mutex.lock().unwrap_or_else(PoisonError::into_inner) = value;
 }
@@ -97,6 +101,12 @@ impl LoggedRequest {
             let text =
                 String::from_utf8_lossy(&text).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
             *response.body_mut() = text.into();
+        }
+        if let Some(MoreElements(elements)) = response.extensions_mut().remove()
+            && let Some(text) = response.body().bytes()
+            && let Some(end_tag) = text.iter().rposition(|byte| *byte == b'<')
+        {
+            *response.body_mut() = [&text[..end_tag], &elements, &text[end_tag..]].concat().into();
         }
         if response.status().as_u16() < 400 {
             if self.reports_encryption.load(Ordering::Relaxed) {

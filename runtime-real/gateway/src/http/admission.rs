@@ -21,6 +21,8 @@ use crate::disconnects::Change;
 use crate::encryption::{self, Sse};
 use crate::errors::{bucket_exists, custom};
 use crate::store::Store;
+use crate::versions::locks::LOCK_HEADERS;
+use crate::versions::parse_id;
 
 const AUTHORIZATION_PARAMS: [&str; 4] = ["prefix", "delimiter", "uploadId", "versionId"];
 
@@ -57,8 +59,15 @@ impl S3Access for Admission {
         let acl = request.headers().get("x-amz-acl").and_then(|acl| acl.to_str().ok());
         let has_tags = request.headers().get_all("x-amz-tagging").iter().any(|tags| !tags.is_empty());
         let mut features = Feature::of(acl, has_tags, &conditions);
-        features.extend(version.filter(|version| !version.is_empty()).map(|_| Feature::Version));
+        features.extend(parse_id(version.as_deref())?.map(Feature::Version));
         let call = request.s3_op().name();
+        for (name, feature) in LOCK_HEADERS.iter().filter(|(name, _)| request.headers().contains_key(*name)) {
+            // A form has fields instead.
+            if operation.action_for(*feature).is_none() || operation.handling == Handling::ServePerKey {
+                return Err(s3_error!(NotImplemented, "{call} does not support the header {name}"));
+            }
+            features.push(*feature);
+        }
         let path = request.s3_path();
         let action = operation.action;
         let handling = operation.handling;

@@ -22,6 +22,7 @@ use super::unsupported::is_unsupported;
 use crate::body::{FileSize, Kind};
 use crate::ids::random_name;
 use crate::responses::Encoding;
+use crate::versions::locks::is_lock_header;
 
 /// The maximum size of the fields before the file. S3 allows 20 KB.
 const MAX_FIELDS_BYTES: usize = 64 * 1024;
@@ -115,7 +116,9 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         ));
     };
     let sse = head.extensions.get().copied().unwrap_or_default();
-    if let Some((name, _)) = fields.iter().find(|(name, value)| is_unsupported(name, value, sse)) {
+    if let Some((name, _)) =
+        fields.iter().find(|(name, value)| !is_lock_header(name) && is_unsupported(name, value, sse))
+    {
         return Err(s3_error!(NotImplemented, "the form field {name} requests an unsupported feature"));
     }
     let tagging = field("tagging").map(tags_of_form).transpose()?;

@@ -23,6 +23,7 @@ pub(super) const LIFECYCLE: Schema = &[
             "Filter?",
             "Expiration?",
             "Transition*",
+            "NoncurrentVersionExpiration?",
             "AbortIncompleteMultipartUpload?",
         ],
     ),
@@ -30,6 +31,7 @@ pub(super) const LIFECYCLE: Schema = &[
     ("And", &["Prefix?", "Tag*", "ObjectSizeGreaterThan?", "ObjectSizeLessThan?"]),
     ("Tag", &["Key", "Value?"]),
     ("Expiration", &["Days?", "Date?", "ExpiredObjectDeleteMarker?"]),
+    ("NoncurrentVersionExpiration", &["NoncurrentDays?", "NewerNoncurrentVersions?"]),
     ("Transition", &["Days?", "Date?", "StorageClass?"]),
     ("AbortIncompleteMultipartUpload", &["DaysAfterInitiation?"]),
 ];
@@ -53,6 +55,20 @@ pub(super) const ENCRYPTION: Schema = &[
 
 pub(super) const TAGGING: Schema =
     &[(TOP, &["Tagging?"]), ("Tagging", &["TagSet"]), ("TagSet", &["Tag*"]), ("Tag", &["Key?", "Value?"])];
+
+pub(super) const VERSIONING: Schema =
+    &[(TOP, &["VersioningConfiguration?"]), ("VersioningConfiguration", &["Status?", "MfaDelete?"])];
+
+pub(super) const OBJECT_LOCK: Schema = &[
+    (TOP, &["ObjectLockConfiguration?"]),
+    ("ObjectLockConfiguration", &["ObjectLockEnabled?", "Rule?"]),
+    ("Rule", &["DefaultRetention"]),
+    ("DefaultRetention", &["Mode", "Days?", "Years?"]),
+];
+
+pub(super) const RETENTION: Schema = &[(TOP, &["Retention?"]), ("Retention", &["Mode?", "RetainUntilDate?"])];
+
+pub(super) const LEGAL_HOLD: Schema = &[(TOP, &["LegalHold?"]), ("LegalHold", &["Status"])];
 
 /// Checks a normalized document.
 pub(super) fn check(schema: Schema, mut document: &str) -> S3Result<()> {
@@ -81,10 +97,10 @@ fn check_content(schema: Schema, element: &str, rest: &mut &str) -> S3Result<()>
         if name.is_empty() {
             break;
         }
-        if name.starts_with("Noncurrent") {
+        if name == "NoncurrentVersionTransition" {
             return Err(s3_error!(
                 NotImplemented,
-                "the element {name:.64} is not supported, because it needs versioning"
+                "the element {name} is not supported: a Transition for the whole bucket covers its history"
             ));
         }
         let at = children.iter().position(|child| bare(child) == name);

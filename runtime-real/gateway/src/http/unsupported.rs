@@ -4,13 +4,15 @@
 use axum::http::header::{CONTENT_RANGE, HOST};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
+use cairn_client::VersionId;
 use s3s::{S3Result, s3_error};
 
 use super::hosts::PATH_STYLE_HINT;
 use crate::checks::{decoded, pairs};
 use crate::checksums::is_empty_body_checksum;
 use crate::encryption::{Sse, is_guaranteed};
-use crate::responses::ONLY_VERSION;
+use crate::versions::locks::is_lock_header;
+use crate::versions::{no_such_version, parse_id};
 
 /// The decoded names and values of a query string.
 pub(super) type Query = Vec<(String, String)>;
@@ -127,7 +129,8 @@ fn known_params(method: &Method, level: Level) -> &'static [&'static [&'static s
 }
 
 /// Whether a header or form field requests an S3 feature that the gateway lacks. Values that match the
-/// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted.
+/// gateway's behavior, such as the `STANDARD` storage class that all clients send, are accepted. A caller
+/// exempts the lock headers where they take effect.
 pub(super) fn is_unsupported(name: &str, value: &str, sse: Sse) -> bool {
     let is_none_of = |supported: &[&str]| !value.is_empty() && !supported.contains(&value);
     match name {
@@ -191,6 +194,10 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
     let method = &request.method;
     let known_params = known_params(method, level);
     let is_read = method == Method::GET || method == Method::HEAD;
+    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
+    let takes_version = !has("uploadId")
+        && (method != Method::PUT && method != Method::POST
+            || ["acl", "legal-hold", "retention", "tagging"].into_iter().any(has));
     for (name, value) in &query {
         let lower = name.to_ascii_lowercase();
         let is_known = known_params.iter().any(|names| names.contains(&&**name))
@@ -200,7 +207,9 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
             // On reads, S3 also ignores other parameters, such as a cache-busting `v=2`. Parameters that
             // select an operation have no value.
             || is_read && !value.is_empty();
-        if !is_known || is_unsupported(&lower, value, sse) {
+        // Only the parameters of a presigned URL become headers.
+        let sets_lock = is_lock_header(&lower) && has("X-Amz-Signature");
+        if !is_known || !sets_lock && is_unsupported(&lower, value, sse) {
             return Err(s3_error!(
                 NotImplemented,
                 "the query parameter {name:?} requests an unsupported feature"
@@ -222,11 +231,12 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
                 "the path of this listing has no bucket: {PATH_STYLE_HINT}"
             ));
         }
-        if name == "versionId" && !value.is_empty() && value != ONLY_VERSION {
-            return Err(s3_error!(NoSuchVersion, "no such version: versioning is not supported"));
+        if name == "versionId"
+            && parse_id(Some(value))?.is_some_and(|id| id != VersionId::NULL && !takes_version)
+        {
+            return Err(no_such_version());
         }
     }
-    let has = |wanted: &str| query.iter().any(|(name, _)| name == wanted);
     if method == Method::PUT && has("partNumber") != has("uploadId") {
         return Err(s3_error!(InvalidRequest, "uploading a part requires both partNumber and uploadId"));
     }
@@ -244,7 +254,8 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
         return Err(s3_error!(InvalidRequest, "partial uploads with Content-Range are not supported"));
     }
     for (name, value) in &request.headers {
-        if is_unsupported(name.as_str(), &String::from_utf8_lossy(value.as_bytes()), sse) {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        if !is_lock_header(name.as_str()) && is_unsupported(name.as_str(), &value, sse) {
             return Err(s3_error!(NotImplemented, "the header {name} requests an unsupported feature"));
         }
     }

@@ -15,11 +15,14 @@ use crate::body::Kind;
 use crate::checksums::DeclaredChecksums;
 
 /// Elements whose content is an integer.
-pub(super) const INTEGERS: [&str; 7] = [
+pub(super) const INTEGERS: [&str; 10] = [
     "PartNumber",
     "Size",
     "Days",
+    "Years",
     "DaysAfterInitiation",
+    "NoncurrentDays",
+    "NewerNoncurrentVersions",
     "MaxAgeSeconds",
     "ObjectSizeGreaterThan",
     "ObjectSizeLessThan",
@@ -51,6 +54,10 @@ pub(super) fn document_of(method: &Method, path: &str, query: &Query) -> Option<
         Method::PUT if has("cors") => Document::Xml(Some(schema::CORS)),
         Method::PUT if has("lifecycle") => Document::Xml(Some(schema::LIFECYCLE)),
         Method::PUT if has("tagging") => Document::Xml(Some(schema::TAGGING)),
+        Method::PUT if has("versioning") => Document::Xml(Some(schema::VERSIONING)),
+        Method::PUT if has("object-lock") => Document::Xml(Some(schema::OBJECT_LOCK)),
+        Method::PUT if has("retention") => Document::Xml(Some(schema::RETENTION)),
+        Method::PUT if has("legal-hold") => Document::Xml(Some(schema::LEGAL_HOLD)),
         Method::PUT if has("policy") => Document::Policy,
         Method::PUT if has("acl") && !has("uploadId") => Document::Xml(None),
         // Without any other name in the query, the request creates the bucket.

@@ -1,4 +1,4 @@
-//! Lifecycle rules: expiration of objects, removal of incomplete uploads, and transition to erasure coding.
+//! Lifecycle rules: expiration of objects and versions, removal of incomplete uploads, and transition to erasure coding.
 //!
 //! Once an hour, one gateway makes a pass over each bucket that has rules. A pass is a listing. Acting for
 //! the bucket's owner, it deletes an object only if it is still the one that was listed, so a pass that is
@@ -11,6 +11,7 @@ mod pass;
 mod progress;
 mod report;
 pub(crate) mod rules;
+mod versions;
 mod worker;
 
 pub(crate) use heartbeat::{Passes, report_passes};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use cairn_client::{ClientError, FileStatus, MasterError};
+use cairn_client::{ClientError, FileStatus, MasterError, RemoveIf};
 use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
@@ -17,7 +17,7 @@ use crate::responses::bytes;
 use crate::store::{PurgeScope, entries, parent, purge};
 
 /// The number of objects examined between two saves of the cursor.
-const BATCH: usize = 4_000;
+pub(super) const BATCH: usize = 4_000;
 
 /// A user's view of a bucket without its symbolic links. A link is not as old as its target, and never
 /// expires.
@@ -40,6 +40,8 @@ pub(super) struct Found<'a> {
     pub(super) path: String,
     pub(super) status: FileStatus,
     pub(super) rule: &'a Rule,
+    /// Set for a version that is removed by its id.
+    pub(super) removal: Option<RemoveIf>,
 }
 
 /// Applies a bucket's rules as its owner.
@@ -48,11 +50,29 @@ pub(super) struct Scan<'a> {
     pub(super) bucket: &'a str,
     pub(super) rules: &'a Rules,
     pub(super) day_ms: u64,
+    pub(super) is_versioned: bool,
 }
 
 impl<'a> Scan<'a> {
     pub(super) fn top(&self) -> String {
         self.owner.root.bucket(self.bucket)
+    }
+
+    /// Returns the prefixes that can have due keys after `cursor`.
+    pub(super) fn prefixes_from(&self, cursor: &str) -> Vec<&'a str> {
+        let mut prefixes = self.rules.prefixes();
+        prefixes.retain(|prefix| *prefix > cursor || cursor.starts_with(prefix));
+        prefixes
+    }
+
+    pub(super) fn found(
+        &self,
+        key: String,
+        status: FileStatus,
+        rule: &'a Rule,
+        removal: Option<RemoveIf>,
+    ) -> Found<'a> {
+        Found { path: format!("{}/{}", self.top(), key.trim_end_matches('/')), key, status, rule, removal }
     }
 
     /// Examines the next batch after `cursor`. Returns the objects that are due at `now_ms`, and the next
@@ -63,16 +83,21 @@ impl<'a> Scan<'a> {
         now_ms: u64,
         pass: &mut Pass,
     ) -> S3Result<(Vec<Found<'a>>, Option<String>)> {
+        if self.is_versioned {
+            return Box::pin(self.next_versions(cursor, now_ms, pass)).await;
+        }
         let top = self.top();
         let mut due = Vec::new();
         let mut capacity = BATCH;
         // Rules cover other writers' private directories too, and need the tags of their private objects.
         let root = self.owner.to_root();
-        for prefix in
-            self.rules.prefixes().into_iter().filter(|prefix| *prefix > cursor || cursor.starts_with(prefix))
-        {
-            let query =
-                ListQuery { prefix: prefix.into(), delimiter: None, after: cursor.into(), limit: capacity };
+        for prefix in self.prefixes_from(cursor) {
+            let query = ListQuery {
+                prefix: prefix.into(),
+                after: cursor.into(),
+                limit: capacity,
+                ..ListQuery::default()
+            };
             let (listed, next) = list(&WithoutLinks(&root), &top, &query, usize::MAX).await?;
             let last = listed.last().map(|last| last.key().to_owned());
             capacity -= listed.len();
@@ -82,10 +107,7 @@ impl<'a> Scan<'a> {
                 match self.rules.expiry(&key, &status, self.day_ms).filter(|(at, _)| *at <= now_ms) {
                     // A log can be quiet for long, and its next line would go to the trash.
                     Some(_) if status.growing || status.write_access.has_writer => pass.skipped += 1,
-                    Some((_, rule)) => {
-                        let path = format!("{top}/{}", key.trim_end_matches('/'));
-                        due.push(Found { key, path, status: *status, rule });
-                    }
+                    Some((_, rule)) => due.push(self.found(key, *status, rule, None)),
                     None => {}
                 }
             }
@@ -96,8 +118,11 @@ impl<'a> Scan<'a> {
         Ok((due, None))
     }
 
-    /// Moves objects to the trash, unless they have been replaced since they were listed.
+    /// Moves objects to the trash or gives them a delete marker, unless they have been replaced since they were
+    /// listed.
     pub(super) async fn expire(&self, due: Vec<Found<'_>>, pass: &mut Pass) -> S3Result<()> {
+        let (versions, due): (Vec<_>, Vec<_>) = due.into_iter().partition(|found| found.removal.is_some());
+        self.remove_versions(versions, pass).await?;
         let (markers, files): (Vec<_>, Vec<_>) = due.into_iter().partition(|found| found.status.directory);
         let names: Vec<_> = files.iter().map(|found| (found.path.clone(), Some(found.status.id))).collect();
         let results = self.owner.delete_files(names).await.map_err(|error| s3_error_for(error, ""))?;
@@ -149,6 +174,7 @@ impl<'a> Scan<'a> {
                         path: format!("{home}/{}", status.path),
                         status,
                         rule,
+                        removal: None,
                     });
                 }
             }

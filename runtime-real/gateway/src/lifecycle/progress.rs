@@ -29,12 +29,12 @@ pub struct Pass {
     pub finished_ms: Option<u64>,
     /// The number of objects that were examined.
     pub scanned: u64,
-    /// The number of objects that were moved to the trash.
+    /// The number of objects and versions that were moved to the trash, or got a delete marker.
     pub expired: u64,
     /// Their total size.
     pub expired_bytes: u64,
-    /// The number of due objects that were left, because they were replaced meanwhile or are open for
-    /// writing.
+    /// The number of due objects that were left, because they were replaced meanwhile, are open for
+    /// writing, or are locked.
     pub skipped: u64,
     /// The number of incomplete uploads that were removed.
     pub aborted: u64,

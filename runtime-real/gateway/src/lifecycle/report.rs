@@ -14,6 +14,7 @@ use crate::responses::bytes;
 use crate::server::{Controls, Serving};
 use crate::store::Store;
 use crate::uploads::parts::now_ms;
+use crate::versions::version_of;
 
 /// The state of a bucket's lifecycle rules.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +38,8 @@ pub struct LifecycleStatus {
 pub struct Due {
     /// The object's key.
     pub key: String,
+    /// The id of a noncurrent version or a delete marker.
+    pub version: Option<String>,
     /// The id of the rule that removes it.
     pub rule: String,
     /// The size of an object, or `None` for an upload.
@@ -110,13 +113,16 @@ impl Lifecycle {
             let Some(owner) = self.0.keys.current(owner).await? else { return Ok(preview) };
             let rules = if with_disabled { &rules.all_enabled() } else { rules };
             let day_ms = progress.day_ms.unwrap_or(DAY_MS).max(1);
-            let scan = Scan { owner: User::for_lifecycle(&self.0, owner), bucket, rules, day_ms };
+            let is_versioned = found.status.versioning.is_some();
+            let scan =
+                Scan { owner: User::for_lifecycle(&self.0, owner), bucket, rules, day_ms, is_versioned };
             let now = now_ms();
             preview.transitions =
                 rules.transitions().map(|(rule, days)| (rule.prefix.clone(), days)).collect();
             let mut list = |found: Found<'_>, bytes| {
                 if preview.due.len() < limit {
-                    preview.due.push(Due { key: found.key, rule: found.rule.id.clone(), bytes });
+                    let version = found.removal.map(|_| version_of(&found.status).id().to_string());
+                    preview.due.push(Due { key: found.key, version, rule: found.rule.id.clone(), bytes });
                 }
             };
             let mut totals = Pass { started_ms: now, ..Pass::default() };

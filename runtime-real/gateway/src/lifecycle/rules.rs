@@ -1,12 +1,14 @@
 //! Validates lifecycle rules, and computes when they make an object or an upload due.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_client::FileStatus;
 use s3s::dto::{
     BucketLifecycleConfiguration, ExpirationStatus, LifecycleExpiration, LifecycleRule, LifecycleRuleFilter,
-    Tag, Timestamp, TimestampFormat, Transition, TransitionStorageClass,
+    NoncurrentVersionExpiration, Tag, Timestamp, TimestampFormat, Transition, TransitionStorageClass,
 };
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -21,6 +23,8 @@ const MAX_RULES: usize = 1_000;
 const MAX_ID: usize = 255;
 /// The maximum number of rules with a transition. The progress file records each directory.
 const MAX_TRANSITIONS: usize = 100;
+/// S3's limit on `NewerNoncurrentVersions`.
+const MAX_SPARED_VERSIONS: u64 = 100;
 /// The last moment that an HTTP date can express, in seconds since the Unix epoch.
 const LAST_HTTP_DATE: u64 = 253_402_300_799;
 
@@ -36,6 +40,9 @@ pub(crate) struct Rule {
     larger_than: Option<u64>,
     smaller_than: Option<u64>,
     expiry: Option<Expiry>,
+    noncurrent_days: Option<u64>,
+    /// The number of a key's newest noncurrent versions that do not expire.
+    spared_versions: u64,
     abort_days: Option<u64>,
     transition_days: Option<u64>,
 }
@@ -45,6 +52,8 @@ enum Expiry {
     Days(u64),
     /// Milliseconds since the Unix epoch.
     At(u64),
+    /// Only a delete marker that is its key's only version expires, at once.
+    LoneMarker,
 }
 
 fn invalid(reason: &str) -> S3Error {
@@ -72,6 +81,12 @@ fn midnight(date: &Timestamp) -> S3Result<u64> {
 /// Adds days to a time and rounds up to the next midnight, as S3 does.
 fn days_after(start_ms: u64, days: u64, day_ms: u64) -> u64 {
     start_ms.div_ceil(day_ms).saturating_add(days).saturating_mul(day_ms)
+}
+
+/// Returns the time from which an object's age counts. A copy that preserves an old modification time must not
+/// expire at once.
+fn created_ms(status: &FileStatus) -> u64 {
+    status.modified_at().max(status.changed_at()).to_ms().0
 }
 
 fn header_time(ms: u64) -> SystemTime {
@@ -108,12 +123,15 @@ impl Rule {
         if parsed.id.chars().count() > MAX_ID {
             return Err(invalid(&format!("an ID can have at most {MAX_ID} characters")));
         }
-        if rule.noncurrent_version_expiration.is_some() || rule.noncurrent_version_transitions.is_some() {
-            return Err(unsupported("NoncurrentVersionExpiration or NoncurrentVersionTransition"));
+        if let Some(noncurrent) = &rule.noncurrent_version_expiration {
+            parsed.set_noncurrent(noncurrent)?;
         }
         parsed.set_filter(rule)?;
         parsed.expiry = rule.expiration.as_ref().map(Expiry::new).transpose()?.flatten();
         let selects_objects = !parsed.tags.is_empty() || parsed.larger_than.or(parsed.smaller_than).is_some();
+        if selects_objects && matches!(parsed.expiry, Some(Expiry::LoneMarker)) {
+            return Err(invalid("ExpiredObjectDeleteMarker cannot be filtered by Tag or by size"));
+        }
         if let Some(abort) = &rule.abort_incomplete_multipart_upload {
             if selects_objects {
                 return Err(invalid("AbortIncompleteMultipartUpload cannot be filtered by Tag or by size"));
@@ -129,12 +147,47 @@ impl Rule {
             [transition] => parsed.set_transition(transition, selects_objects)?,
             _ => return Err(unsupported("more than one Transition")),
         }
-        if parsed.expiry.is_none() && parsed.abort_days.or(parsed.transition_days).is_none() {
+        if !parsed.expires() && parsed.abort_days.or(parsed.transition_days).is_none() {
             return Err(invalid(
-                "a rule needs an Expiration, a Transition or AbortIncompleteMultipartUpload",
+                "a rule needs an Expiration, NoncurrentVersionExpiration, a Transition or \
+                 AbortIncompleteMultipartUpload",
             ));
         }
         Ok(parsed)
+    }
+
+    fn expires(&self) -> bool {
+        self.expiry.is_some() || self.noncurrent_days.is_some()
+    }
+
+    fn set_noncurrent(&mut self, noncurrent: &NoncurrentVersionExpiration) -> S3Result<()> {
+        if let Some(count) = noncurrent.newer_noncurrent_versions {
+            self.spared_versions = at_least(Some(count), 0, "NewerNoncurrentVersions")?;
+            if self.spared_versions > MAX_SPARED_VERSIONS {
+                return Err(invalid(&format!(
+                    "NewerNoncurrentVersions can be at most {MAX_SPARED_VERSIONS}"
+                )));
+            }
+        }
+        self.noncurrent_days = Some(match noncurrent.noncurrent_days {
+            // A number of versions alone is a limit too.
+            None if self.spared_versions > 0 => 0,
+            days => at_least(days, 1, "NoncurrentDays")?,
+        });
+        Ok(())
+    }
+
+    /// Whether the filter selects an object or a version. `metadata` is parsed only for a filter with tags.
+    fn selects(
+        &self,
+        key: &str,
+        status: &FileStatus,
+        metadata: &impl Deref<Target = ObjectMetadata>,
+    ) -> bool {
+        key.starts_with(&self.prefix)
+            && self.larger_than.is_none_or(|min| bytes(status) > min)
+            && self.smaller_than.is_none_or(|max| bytes(status) < max)
+            && self.tags.iter().all(|tag| metadata.tags.contains(tag))
     }
 
     /// All parts of a filter must match. S3 wants several of them inside `And`, but they can mean nothing
@@ -199,7 +252,11 @@ impl Rule {
 impl Expiry {
     fn new(expiration: &LifecycleExpiration) -> S3Result<Option<Expiry>> {
         match (expiration.days, &expiration.date, expiration.expired_object_delete_marker) {
-            (.., Some(true)) => Err(unsupported("ExpiredObjectDeleteMarker, which needs versioning,")),
+            (None, None, Some(true)) => Ok(Some(Expiry::LoneMarker)),
+            (.., Some(true)) => Err(s3_error!(
+                MalformedXML,
+                "ExpiredObjectDeleteMarker cannot be combined with Days or a Date"
+            )),
             (Some(days), None, _) => {
                 Ok(Some(Expiry::Days(at_least(Some(days), 1, "the Days of an Expiration")?)))
             }
@@ -263,7 +320,7 @@ impl Rules {
     /// Returns sorted, disjoint prefixes that cover all objects that can expire.
     pub(crate) fn prefixes(&self) -> Vec<&str> {
         let mut prefixes: Vec<_> =
-            self.enabled().filter(|rule| rule.expiry.is_some()).map(|rule| &*rule.prefix).collect();
+            self.enabled().filter(|rule| rule.expires()).map(|rule| &*rule.prefix).collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
         prefixes
@@ -271,24 +328,46 @@ impl Rules {
 
     /// Returns the earliest time at which an object expires, in milliseconds, and the rule that says so.
     pub(crate) fn expiry(&self, key: &str, status: &FileStatus, day_ms: u64) -> Option<(u64, &Rule)> {
-        // A copy that preserves an old modification time must not expire at once.
-        let since = status.modified_at().max(status.changed_at()).to_ms().0;
-        let size = bytes(status);
-        let metadata = std::cell::LazyCell::new(|| ObjectMetadata::of(status));
-        let due = |rule: &Rule| {
-            let applies = key.starts_with(&rule.prefix)
-                && rule.larger_than.is_none_or(|min| size > min)
-                && rule.smaller_than.is_none_or(|max| size < max)
-                && rule.tags.iter().all(|tag| metadata.tags.contains(tag));
-            if !applies {
-                return None;
-            }
-            rule.expiry.map(|expiry| match expiry {
-                Expiry::Days(days) => days_after(since, days, day_ms),
-                Expiry::At(at) => at,
-            })
-        };
-        self.enabled().filter_map(|rule| Some((due(rule)?, rule))).min_by_key(|(at, _)| *at)
+        self.earliest(key, status, |rule| match rule.expiry? {
+            Expiry::Days(days) => Some(days_after(created_ms(status), days, day_ms)),
+            Expiry::At(at) => Some(at),
+            Expiry::LoneMarker => None,
+        })
+    }
+
+    /// Like `expiry`, for a delete marker that is its key's only version.
+    pub(crate) fn marker_expiry(&self, key: &str, marker: &FileStatus, day_ms: u64) -> Option<(u64, &Rule)> {
+        self.earliest(key, marker, |rule| match rule.expiry? {
+            Expiry::Days(days) => Some(days_after(created_ms(marker), days, day_ms)),
+            Expiry::At(at) => Some(at),
+            Expiry::LoneMarker => Some(0),
+        })
+    }
+
+    /// Like `expiry`, for a version that has been noncurrent since `since_ms`, and follows `newer` others.
+    pub(crate) fn noncurrent_expiry(
+        &self,
+        key: &str,
+        status: &FileStatus,
+        since_ms: u64,
+        newer: u64,
+        day_ms: u64,
+    ) -> Option<(u64, &Rule)> {
+        self.earliest(key, status, |rule| {
+            let days = rule.noncurrent_days.filter(|_| newer >= rule.spared_versions)?;
+            Some(days_after(since_ms, days, day_ms))
+        })
+    }
+
+    fn earliest(
+        &self,
+        key: &str,
+        status: &FileStatus,
+        due: impl Fn(&Rule) -> Option<u64>,
+    ) -> Option<(u64, &Rule)> {
+        let metadata = LazyCell::new(|| ObjectMetadata::of(status));
+        let rules = self.enabled().filter(|rule| rule.selects(key, status, &metadata));
+        rules.filter_map(|rule| Some((due(rule)?, rule))).min_by_key(|(at, _)| *at)
     }
 
     /// Like `expiry`, for a multipart upload that began at `started_ms`.
@@ -362,6 +441,7 @@ mod tests {
             format!("<Transition><StorageClass>STANDARD_IA</StorageClass>{schedule}</Transition>")
         };
         let tagged = "<Filter><Tag><Key>k</Key></Tag></Filter>";
+        let markers = "<ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker>";
         let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation>\
             </AbortIncompleteMultipartUpload>";
         rules(&[&transition("<Days>0</Days>"), abort]).unwrap();
@@ -369,10 +449,9 @@ mod tests {
             ("<Prefix>a</Prefix>", "Expiration"),
             ("<Expiration><Days>0</Days></Expiration>", "Days"),
             ("<Expiration><Date>2030-01-01T00:00:01Z</Date></Expiration>", "Date"),
-            (
-                "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
-                "DeleteMarker",
-            ),
+            (&format!("<Expiration><Days>1</Days>{markers}</Expiration>"), "DeleteMarker"),
+            (&format!("{tagged}<Expiration>{markers}</Expiration>"), "DeleteMarker"),
+            ("<NoncurrentVersionExpiration></NoncurrentVersionExpiration>", "NoncurrentDays"),
             ("<Prefix>a</Prefix><Filter><Prefix>b</Prefix></Filter>", "Prefix"),
             (&format!("{tagged}{abort}"), "AbortIncompleteMultipartUpload"),
             (&format!("{tagged}{}", transition("<Days>1</Days>")), "Filter"),

@@ -238,8 +238,9 @@ impl Worker {
         };
         let (rules, owner) = bucket.lifecycle().ok_or_else(void)?;
         let owner = self.store.keys.current(owner).await.map_err(to_s3_error)?.ok_or_else(void)?;
-        let scan =
-            Scan { owner: User::for_lifecycle(&self.store, owner), bucket: name, rules, day_ms: self.day_ms };
+        let owner = User::for_lifecycle(&self.store, owner);
+        let is_versioned = bucket.status.versioning.is_some();
+        let scan = Scan { owner, bucket: name, rules, day_ms: self.day_ms, is_versioned };
         loop {
             let begin = tokio::time::Instant::now();
             let now = self.checkpoint(path, progress).await?;
@@ -258,6 +259,7 @@ impl Worker {
             if !due.is_empty() {
                 let is_same = |current: Bucket| {
                     current.status.node == bucket.status.node
+                        && current.status.versioning.is_some() == is_versioned
                         && current.lifecycle().is_some()
                         && hash_of(&current.settings) == progress.rules
                 };

@@ -1,6 +1,6 @@
 //! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
-use cairn_client::{FileStatus, Replaces};
+use cairn_client::{ClientError, FileStatus, Replaces};
 use cairn_core_types::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
@@ -9,16 +9,20 @@ use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User, owner_bits};
 use crate::body::Content;
-use crate::checks::{reject_unsupported, tags_of, user_metadata};
+use crate::checks::{check_tags, reject_unsupported, tags_of, user_metadata};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
 use crate::errors::s3_error_for;
 use crate::metadata::{Headers, ObjectMetadata, etag, modified};
 use crate::names::ObjectPath;
 use crate::objects::directories::USUAL_MODE;
+use crate::objects::publishing::NewObject;
 use crate::permissions::{NewMode, marker_mode};
 use crate::responses::{ApiResult, bytes, headers, respond};
 use crate::store::{ATTEMPTS, PurgeScope, Store, set_mode, touch};
+use crate::versions::locks::requested_lock;
+use crate::versions::published_id;
+use crate::versions::reading::{Attribute, source_error};
 
 impl User {
     /// Copies a file that this user can read into the private directory of `recipient`, who then owns the
@@ -49,8 +53,24 @@ impl User {
         Ok((destination_path, copied))
     }
 
+    /// Replaces the tags of the version that the request names, and returns its id.
+    pub(crate) async fn put_tags(
+        &self,
+        object: &ObjectPath,
+        conditions: &Conditions,
+        tags: Vec<(String, String)>,
+    ) -> S3Result<Option<String>> {
+        // Require read permission: without it the existing metadata is hidden, and the update would erase it.
+        let (status, metadata) = self.readable_version(object).await?;
+        conditions.check_changing(&status, &metadata)?;
+        let metadata = ObjectMetadata { tags: check_tags(tags)?, ..metadata };
+        let (editor, file) = self.editor_of(object, &status, Attribute::Tags)?;
+        editor.put_object_metadata(&file, &metadata, &status).await?;
+        self.found_id(object, &status).await
+    }
+
     /// Replaces an object's metadata.
-    pub(crate) async fn put_object_metadata(
+    async fn put_object_metadata(
         &self,
         object: &ObjectPath,
         metadata: &ObjectMetadata,
@@ -77,7 +97,7 @@ fn replaces(directive: Option<&str>) -> S3Result<bool> {
 }
 
 pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiResult<CopyObjectOutput> {
-    let conditions = Conditions::of(&req.extensions);
+    let conditions = &Conditions::of(&req.extensions);
     let source_conditions = Conditions::of_source(&req.extensions);
     let input = req.input;
     reject_unsupported!(input);
@@ -89,15 +109,22 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
     let requested_mode = user.object_mode(acl, &input.bucket, &input.key).await?;
     let replaces_metadata = replaces(input.metadata_directive.as_ref().map(MetadataDirective::as_str))?;
     let replaces_tags = replaces(input.tagging_directive.as_ref().map(TaggingDirective::as_str))?;
-    if from == to && !replaces_metadata && input.server_side_encryption.is_none() {
+    let lock = user.check_lock(&to, requested_lock!(input)?).await?;
+    let restores_version = reader.version().is_some() && reader.has_history(&from);
+    if from == to && !restores_version && !replaces_metadata && input.server_side_encryption.is_none() {
         return Err(s3_error!(InvalidRequest, "copying an object onto itself requires new metadata"));
     }
     let replacement = (headers!(input), user_metadata(input.metadata)?, tags_of(input.tagging.as_deref())?);
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     for _ in 0..ATTEMPTS {
-        let (status, old) = reader.readable(&from).await?;
+        let (status, old) = reader.readable_version(&from).await.map_err(source_error)?;
         source_conditions.check_copying(&status, &old)?;
-        if !conditions.is_empty() && (to.is_directory || from == to) {
+        let copy_source_version_id = reader.found_id(&from, &status).await?;
+        // In a versioned bucket, a copy onto the same key is a new version like any other.
+        let is_in_place =
+            from == to && (to.is_directory || !status.write_access.is_read_only && lock.is_none());
+        let file_reader = reader.reader_of(&from, &status);
+        if !conditions.is_empty() && (to.is_directory || is_in_place) {
             return Err(s3_error!(
                 NotImplemented,
                 "destination preconditions are not supported for a self-copy or a directory marker"
@@ -119,11 +146,11 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
             metadata.user_metadata = replacement.1.clone();
         }
         if replaces_tags {
-            if from == to && !metadata.tags.is_empty() {
+            if is_in_place && !metadata.tags.is_empty() {
                 caller.require(&user, Feature::Tags, Target::Object(&input.key)).await?;
             }
             metadata.tags.clone_from(&replacement.2);
-        } else if !metadata.tags.is_empty() && from != to {
+        } else if !metadata.tags.is_empty() && !is_in_place {
             let slash = if from.is_directory { "/" } else { "" };
             caller
                 .require(&reader, Feature::SourceTags, Target::Object(&format!("{}{slash}", from.key())))
@@ -134,7 +161,7 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
             algorithm.filter(|requested| *requested != metadata.checksum.algorithm && !status.directory)
         {
             // If the source has been replaced in the meantime, that is detected below.
-            metadata.checksum = reader.compute_checksum(&from.path, algorithm).await?;
+            metadata.checksum = file_reader.compute_checksum(&status.path, algorithm).await?;
             metadata.length = status.length;
         }
         // By default, the copy gets the source's mode, so that it is no more widely readable. With an ACL,
@@ -150,15 +177,9 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
         } else if status.directory {
             let mode = if requested_mode.is_some() { mode } else { NewMode::Copied(source_mode & 0o666) };
             let empty = user.store(Content::default(), mode.bits(), PackKey::default()).await?;
-            user.publish(
-                &empty.path,
-                &to,
-                &conditions,
-                &ObjectMetadata { etag: empty.etag, ..metadata },
-                mode,
-            )
-            .await?
-        } else if from == to {
+            let metadata = &ObjectMetadata { etag: empty.etag, ..metadata };
+            user.publish(&empty.path, NewObject { object: &to, conditions, metadata, mode, lock }).await?
+        } else if is_in_place {
             // A change in place would also reach the file's other names.
             user.readable(&to).await?;
             if let Some(mode) = requested_mode.filter(|mode| *mode != status.mode & 0o777) {
@@ -172,15 +193,20 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
                 set_mode(&user.cluster, &status, mode).await.map_err(to_s3_error)?;
             }
             let status = user.put_object_metadata(&to, &metadata, &status).await?;
-            touch(&user.cluster, &status).await.map_err(to_s3_error)?
+            match touch(&user.cluster, &status).await {
+                // Versioning has just been enabled.
+                Err(ClientError::Master(error)) if error.is_versioned() => continue,
+                touched => touched.map_err(to_s3_error)?,
+            }
         } else {
-            let (path, copied) = reader.copy_for(&user, &status.path, mode.bits()).await?;
+            let (path, copied) = file_reader.copy_for(&user, &status.path, mode.bits()).await?;
             // The source may have been replaced since it was read, in which case the hashes do not match.
             if !status.growing && (copied.length, copied.crc) != (status.length, status.crc) {
                 user.discard(&path, PurgeScope::Entry).await;
                 continue;
             }
-            user.publish(&path, &to, &conditions, &metadata, mode).await?
+            user.publish(&path, NewObject { object: &to, conditions, metadata: &metadata, mode, lock })
+                .await?
         };
         user.apply_owner_acl(&copied, owner_bits(input.acl.as_ref())).await?;
         let metadata = ObjectMetadata::of(&copied);
@@ -194,6 +220,8 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
         return respond(CopyObjectOutput {
             copy_object_result: Some(result),
             expiration,
+            copy_source_version_id,
+            version_id: published_id(&copied).filter(|_| !is_in_place),
             ..CopyObjectOutput::default()
         });
     }

@@ -12,9 +12,10 @@ use crate::access::User;
 use crate::disconnects::Change;
 use crate::names::ObjectPath;
 use crate::store::parent;
+use crate::versions::deleting::Deletion;
 
 /// The result of the request, and within it that of one file.
-type Deleted = cairn_client::Result<Result<(), MasterError>>;
+type Deleted = cairn_client::Result<Result<Deletion, MasterError>>;
 
 /// A directory, a user and the user's groups. A directory that is delegated or denied delays no other.
 type Key = (String, String, Vec<String>);
@@ -77,7 +78,7 @@ impl User {
             let bucket = bucket.clone();
             let directory = key.0.clone();
             tokio::spawn(async move {
-                if results.iter().any(|result| matches!(result, Ok(Ok(())))) {
+                if results.iter().any(|result| matches!(result, Ok(Ok(_)))) {
                     user.prune(&bucket, &directory).await;
                 }
                 batch.into_iter().zip(results).for_each(|(waiting, result)| drop(waiting.reply.send(result)));
@@ -107,7 +108,7 @@ impl User {
     async fn delete_paths(&self, batch: &[Waiting]) -> Vec<Deleted> {
         let files: Vec<_> = batch.iter().map(|waiting| (waiting.path.clone(), None)).collect();
         match self.delete_files(files).await {
-            Ok(results) => results.into_iter().map(|result| Ok(result.map(drop))).collect(),
+            Ok(results) => results.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error); batch.len()],
         }
     }

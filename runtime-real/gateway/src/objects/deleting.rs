@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_client::{ClientError, FileId, MasterError};
+use cairn_client::{ClientError, FileId, MasterError, VersionId};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
@@ -13,13 +13,16 @@ use crate::access::actions::DELETE_OBJECT;
 use crate::access::decision::Target;
 use crate::access::operations::Feature;
 use crate::access::{Caller, User};
-use crate::checks::{MAX_KEYS, check_version};
+use crate::checks::MAX_KEYS;
 use crate::conditions::Conditions;
 use crate::disconnects::Change;
-use crate::errors::{is_denied, s3_error_for};
+use crate::errors::s3_error_for;
 use crate::names::ObjectPath;
 use crate::responses::{ApiResult, respond};
 use crate::store::{ATTEMPTS, Store, parent};
+use crate::versions::deleting::{Deletion, Removal, remove_versions};
+use crate::versions::locks::bypasses;
+use crate::versions::{no_such_version, parse_id};
 
 /// The number of concurrent requests to the master for one `DeleteObjects` call.
 pub(super) const DELETE_CONCURRENCY: usize = 16;
@@ -27,11 +30,12 @@ pub(super) const DELETE_CONCURRENCY: usize = 16;
 /// The remaining work for one object in a `DeleteObjects` call.
 enum Remaining {
     /// Already done, or failed.
-    Nothing(S3Result<()>),
+    Nothing(S3Result<Deletion>),
     /// Delete this path as this user. With an id, only if it is still that file.
     File(Box<User>, String, Option<FileId>),
     /// Remove this folder as this user, if the other deletions leave it empty.
     Folder(Box<User>, ObjectPath),
+    Version(Box<Removal>),
 }
 
 /// Returns the code and message of an error, for a `DeleteObjects` response.
@@ -43,19 +47,33 @@ pub(crate) async fn delete_object(
     store: &Store,
     req: S3Request<DeleteObjectInput>,
 ) -> ApiResult<DeleteObjectOutput> {
-    check_version(req.input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
     let object = store.root.object_path(&req.input.bucket, &req.input.key)?;
-    match Conditions::of(&req.extensions) {
-        conditions if object.is_directory => {
-            if user.delete_marker(&object, &conditions).await? {
-                user.delete_folder(&object).await?;
-            }
+    let conditions = Conditions::of(&req.extensions);
+    let version = user.version_to_remove(&object)?;
+    let deletion = if let Some(version) = version {
+        let removal = async {
+            let header = req.input.bypass_governance_retention;
+            let bypasses = bypasses(&Caller::of(&req.extensions)?, &user, &req.input.key, header).await;
+            let removal = user.prepare_removal(&object, version, &conditions, bypasses).await?;
+            remove_versions(vec![removal]).await?.pop().transpose()
+        };
+        Box::pin(removal).await?.unwrap_or_default()
+    } else if object.is_directory {
+        if user.delete_marker(&object, &conditions).await? {
+            user.delete_folder(&object).await?;
         }
-        conditions if conditions.is_empty() => user.delete(&object).await?,
-        conditions => user.delete_if(&object, &conditions).await?,
-    }
-    respond(DeleteObjectOutput::default())
+        Deletion::Plain
+    } else if conditions.is_empty() {
+        user.delete(&object).await?
+    } else {
+        user.delete_if(&object, &conditions).await?
+    };
+    respond(DeleteObjectOutput {
+        delete_marker: deletion.marker().map(|_| true),
+        version_id: deletion.marker().or(version).map(|id| id.to_string()),
+        request_charged: None,
+    })
 }
 
 pub(crate) async fn delete_objects(
@@ -76,23 +94,31 @@ pub(crate) async fn delete_objects(
     }
     let caller = &caller;
     let found = &found;
+    let bypass_header = req.input.bypass_governance_retention;
     let preparations = objects.clone().into_iter().map(|object| async move {
-        let version = object.version_id.as_ref().map(|_| Feature::Version);
+        let version = match parse_id(object.version_id.as_deref()) {
+            Ok(version) => version.map(Feature::Version),
+            Err(error) => return Remaining::Nothing(Err(error)),
+        };
         let features =
             Vec::from_iter(version.into_iter().chain(object.e_tag.as_ref().map(|_| Feature::Etag)));
         // A long policy takes a while to evaluate for each of many keys.
         tokio::task::consume_budget().await;
         // No object can have an invalid key.
         let Ok(object_path) = store.root.object_path(name, &object.key) else {
-            return Remaining::Nothing(Ok(()));
+            return Remaining::Nothing(Ok(Deletion::Plain));
         };
         match caller.authorize_in(name, found, Target::Object(&object.key), &features).await {
-            Ok(user) => user.prepare_delete(&object_path, &object).await,
+            Ok(user) => {
+                let bypasses = bypasses(caller, &user, &object.key, bypass_header).await;
+                user.prepare_delete(&object_path, &object, bypasses).await
+            }
             Err(refusal) => Remaining::Nothing(Err(refusal)),
         }
     });
     let mut prepared: Vec<Remaining> =
         stream::iter(preparations).buffered(DELETE_CONCURRENCY).collect().await;
+    remove_remaining(&mut prepared).await?;
     for acts_as_owner in [false, true] {
         delete_remaining(&bucket, &mut prepared, acts_as_owner).await?;
     }
@@ -107,11 +133,33 @@ pub(crate) async fn delete_objects(
                 let (code, message) = code_and_message(&error);
                 errors.push(Error { code: Some(code), message, key, version_id });
             }
-            _ => deleted.push(DeletedObject { key, version_id, ..DeletedObject::default() }),
+            outcome => {
+                let marker =
+                    if let Remaining::Nothing(Ok(deletion)) = outcome { deletion.marker() } else { None };
+                let delete_marker = marker.map(|_| true);
+                let delete_marker_version_id = marker.map(|id| id.to_string());
+                deleted.push(DeletedObject { key, version_id, delete_marker, delete_marker_version_id });
+            }
         }
     }
     let deleted = if quiet == Some(true) { None } else { Some(deleted) };
     respond(DeleteObjectsOutput { deleted, errors: Some(errors), ..DeleteObjectsOutput::default() })
+}
+
+/// Removes the versions that were named by their ids.
+async fn remove_remaining(outcomes: &mut [Remaining]) -> S3Result<()> {
+    let mut removals = Vec::new();
+    let mut places = Vec::new();
+    for outcome in outcomes {
+        if let Remaining::Version(removal) = outcome {
+            removals.push(Removal::clone(removal));
+            places.push(outcome);
+        }
+    }
+    for (place, result) in places.into_iter().zip(remove_versions(removals).await?) {
+        *place = Remaining::Nothing(result);
+    }
+    Ok(())
 }
 
 /// Deletes, in one request, the remaining files of the caller or else those that a policy lets the caller
@@ -134,13 +182,13 @@ async fn delete_remaining(bucket: &str, outcomes: &mut [Remaining], acts_as_owne
     let mut emptied = BTreeSet::new();
     for ((at, directory), result) in positions.into_iter().zip(results) {
         outcomes[at] = Remaining::Nothing(match result {
-            Ok(_) => {
+            Ok(deletion) => {
                 emptied.insert(directory);
-                Ok(())
+                Ok(deletion)
             }
             // The object did not exist.
             Err(MasterError::NotFound(_) | MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {
-                Ok(())
+                Ok(Deletion::Plain)
             }
             Err(error) => Err(s3_error_for(ClientError::Master(error), bucket)),
         });
@@ -152,18 +200,33 @@ async fn delete_remaining(bucket: &str, outcomes: &mut [Remaining], acts_as_owne
 async fn delete_folders(outcomes: &mut [Remaining]) {
     let deletions = stream::iter(outcomes).for_each_concurrent(DELETE_CONCURRENCY, |outcome| async move {
         if let Remaining::Folder(user, folder) = outcome {
-            *outcome = Remaining::Nothing(user.delete_folder(folder).await);
+            *outcome = Remaining::Nothing(user.delete_folder(folder).await.map(|()| Deletion::Plain));
         }
     });
     deletions.boxed().await;
 }
 
 impl User {
+    /// Returns the version that the request removes. The `null` version of a key without a history is the
+    /// object itself.
+    fn version_to_remove(&self, object: &ObjectPath) -> S3Result<Option<VersionId>> {
+        match self.version() {
+            version if self.has_history(object) => Ok(version),
+            None | Some(VersionId::NULL) => Ok(None),
+            Some(_) => Err(no_such_version()),
+        }
+    }
+
     /// Checks the conditions on one entry of `DeleteObjects`, and returns the remaining work. Directory
     /// markers are deleted here.
-    async fn prepare_delete(&self, object: &ObjectPath, identifier: &ObjectIdentifier) -> Remaining {
+    async fn prepare_delete(
+        &self,
+        object: &ObjectPath,
+        identifier: &ObjectIdentifier,
+        bypasses_governance: bool,
+    ) -> Remaining {
         let prepared = async {
-            check_version(identifier.version_id.as_deref())?;
+            let version = self.version_to_remove(object)?;
             if identifier.last_modified_time.is_some() || identifier.size.is_some() {
                 return Err(s3_error!(
                     NotImplemented,
@@ -174,6 +237,11 @@ impl User {
                 if_match: vec![ETagCondition::ETag(etag.clone())],
                 ..Conditions::default()
             };
+            if let Some(version) = version {
+                let conditions = identifier.e_tag.as_ref().map(if_match).unwrap_or_default();
+                let removal = self.prepare_removal(object, version, &conditions, bypasses_governance).await?;
+                return Ok(Remaining::Version(Box::new(removal)));
+            }
             match (&identifier.e_tag, object.is_directory) {
                 (None, false) => Ok(Remaining::File(Box::new(self.clone()), object.path.clone(), None)),
                 (etag, true) => {
@@ -181,7 +249,7 @@ impl User {
                     Ok(if self.delete_marker(object, &conditions).await? {
                         Remaining::Folder(Box::new(self.clone()), object.clone())
                     } else {
-                        Remaining::Nothing(Ok(()))
+                        Remaining::Nothing(Ok(Deletion::Plain))
                     })
                 }
                 (Some(etag), false) => {
@@ -218,42 +286,38 @@ impl User {
     }
 
     /// Deletes a file. Succeeds if it does not exist.
-    async fn delete(&self, object: &ObjectPath) -> S3Result<()> {
+    async fn delete(&self, object: &ObjectPath) -> S3Result<Deletion> {
         match self.delete_in_batch(object).await.map_err(|error| s3_error_for(error, &object.bucket))? {
-            Ok(()) | Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => {}
+            Ok(deletion) => Ok(deletion),
+            Err(MasterError::IsADirectory(_) | MasterError::NotADirectory(_)) => Ok(Deletion::Plain),
             Err(MasterError::NotFound(_)) => {
                 let absent = self.absent(object).await;
-                return if *absent.code() == S3ErrorCode::NoSuchKey { Ok(()) } else { Err(absent) };
+                if *absent.code() == S3ErrorCode::NoSuchKey { Ok(Deletion::Plain) } else { Err(absent) }
             }
-            Err(error) => return Err(s3_error_for(ClientError::Master(error), &object.bucket)),
+            Err(error) => Err(s3_error_for(ClientError::Master(error), &object.bucket)),
         }
-        Ok(())
     }
 
     /// Deletes a file if it satisfies the preconditions.
-    async fn delete_if(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<()> {
+    async fn delete_if(&self, object: &ObjectPath, conditions: &Conditions) -> S3Result<Deletion> {
         for _ in 0..ATTEMPTS {
             let (status, metadata) = match self.find(object).await {
                 Err(error) if *error.code() == S3ErrorCode::NoSuchKey && conditions.if_match.is_empty() => {
-                    return Ok(());
+                    return Ok(Deletion::Plain);
                 }
                 found => found?,
             };
             conditions.check_changing(&status, &metadata)?;
-            let mut deleted = self.cluster.delete_if(&object.path, status.id).await;
-            if deleted.as_ref().is_err_and(is_denied)
-                && let Some(root) = self.overriding(parent(&object.path)).await
-            {
-                deleted = root.cluster.delete_if(&object.path, status.id).await;
-            }
-            match deleted {
-                // Retry: the new object may also satisfy the preconditions.
-                Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_))) => {}
-                deleted => {
-                    deleted.map_err(|error| s3_error_for(error, &object.bucket))?;
+            let to_s3_error = |error| s3_error_for(error, &object.bucket);
+            let file = (object.path.clone(), Some(status.id));
+            match self.delete_files(vec![file]).await.map_err(to_s3_error)?.pop() {
+                Some(Ok(deletion)) => {
                     self.prune(&object.bucket, parent(&object.path)).await;
-                    return Ok(());
+                    return Ok(deletion);
                 }
+                // Retry: the new object may also satisfy the preconditions.
+                Some(Err(MasterError::Changed(_) | MasterError::NotFound(_))) | None => {}
+                Some(Err(error)) => return Err(to_s3_error(error.into())),
             }
         }
         Err(s3_error!(SlowDown, "the object keeps being replaced; retry later"))
@@ -264,7 +328,8 @@ impl User {
         if self.remove_empty_bucket(bucket).await.map_err(|error| s3_error_for(error, bucket))? {
             Ok(())
         } else {
-            Err(s3_error!(BucketNotEmpty, "the bucket is not empty"))
+            let advice = self.versioning().map_or("", |_| ": delete all its versions and delete markers");
+            Err(s3_error!(BucketNotEmpty, "the bucket is not empty{advice}"))
         }
     }
 }

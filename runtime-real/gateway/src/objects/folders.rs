@@ -80,7 +80,8 @@ impl User {
             // The request's key names no object, so a refusal is not its error, unless the whole bucket is
             // read-only.
             Err(ClientError::Master(error))
-                if !is_outage(&error) && error.reason() != Some(Reason::ReadOnlySnapshot) =>
+                if error.is_versioned()
+                    || !is_outage(&error) && error.reason() != Some(Reason::ReadOnlySnapshot) =>
             {
                 Ok(Folder::Kept)
             }
@@ -88,10 +89,12 @@ impl User {
         }
     }
 
-    /// Removes a bucket and its directories, whatever their settings. Returns false if it holds an object.
+    /// Removes a bucket and its directories, whatever their settings. Returns false if it holds an object or
+    /// has a history.
     pub(super) async fn remove_empty_bucket(&self, bucket: &str) -> cairn_client::Result<bool> {
         match self.cluster.delete(bucket, false).await {
             Err(ClientError::Master(MasterError::NotEmpty(_))) => {}
+            Err(ClientError::Master(error)) if error.is_versioned() => return Ok(false),
             deleted => return deleted.map(|_| true),
         }
         let top = FileStatus { path: bucket.to_owned(), ..self.cluster.stat(bucket).await? };
@@ -160,6 +163,7 @@ impl User {
             // Another client has removed the directory, or has stored an object in it or in its place.
             Err(ClientError::Master(MasterError::NotFound(_))) => Ok(true),
             Err(ClientError::Master(MasterError::NotEmpty(_) | MasterError::NotADirectory(_))) => Ok(false),
+            Err(ClientError::Master(error)) if error.is_versioned() => Ok(false),
             result => result,
         }
     }

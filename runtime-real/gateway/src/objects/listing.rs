@@ -3,15 +3,19 @@
 //! The keys in a directory `a` start with `a/`, which sorts after `a-b` and `a.txt`, although the name `a`
 //! sorts before them. A directory entry is therefore held back until no unread name can sort before its keys.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use cairn_client::{FileKind, FileStatus};
+use cairn_client::{FileKind, FileStatus, VersionId};
+use cairn_core_types::message::is_reserved_key;
 use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
 use crate::metadata::ObjectMetadata;
 use crate::names::{SNAPSHOTS, can_begin_keys};
+use crate::versions::listing::OLDEST;
+use crate::versions::version_of;
 
 /// The maximum number of keys scanned for one page. If many share a common prefix, the page may have few
 /// entries.
@@ -24,8 +28,42 @@ pub(crate) trait Directories: Sync {
     /// has no entries, and a file lists itself.
     async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>>;
 
+    /// Like `page`, and returns where to continue if there is more.
+    async fn page_from(
+        &self,
+        directory: &str,
+        after: &Position,
+    ) -> S3Result<(Vec<FileStatus>, Option<Position>)> {
+        let EntryPage { entries, more } = self.page(directory, after.name.as_deref()).await?;
+        let last = entries.last().filter(|_| more);
+        let next = last.map(|last| Position { name: Some(last.path.clone()), version: None });
+        Ok((entries, next))
+    }
+
     /// Returns the status of a path, or `None` if it does not exist.
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>>;
+}
+
+/// How far a directory has been read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Position {
+    pub(crate) name: Option<String>,
+    /// The last version that was read, if the name may have further entries.
+    pub(crate) version: Option<VersionId>,
+}
+
+/// What a listing does with the history of its bucket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum History {
+    /// The bucket is not versioned, and reserves no names.
+    #[default]
+    Absent,
+    Skipped,
+    /// The directories have an entry for each version. Those of the key [`ListQuery::after`] are listed if they
+    /// follow the version `after`.
+    Listed {
+        after: Option<VersionId>,
+    },
 }
 
 /// The parameters of a listing.
@@ -37,6 +75,7 @@ pub(crate) struct ListQuery {
     /// Start after this key or, if it is a common prefix, after all the keys that it covers.
     pub(crate) after: String,
     pub(crate) limit: usize,
+    pub(crate) history: History,
 }
 
 /// An entry of a listing.
@@ -59,10 +98,9 @@ impl Listed {
 struct Level {
     /// The prefix of all keys in the directory.
     key: String,
-    /// Entries that have been read but not yet returned, by key.
-    pending: BTreeMap<String, FileStatus>,
-    /// The last name that was read.
-    last: Option<String>,
+    /// Entries that have been read but not yet returned, by key and then newest first.
+    pending: BTreeMap<(String, Reverse<u64>), FileStatus>,
+    last: Position,
     is_exhausted: bool,
 }
 
@@ -78,11 +116,11 @@ pub(crate) async fn list(
     if query.limit == 0 {
         return Ok((found, None));
     }
-    let mut walk = Walk { directories, bucket_path, query, levels: Vec::new() };
+    let mut walk = Walk { directories, bucket_path, query, levels: Vec::new(), previous: None };
     let start = query.prefix.rfind('/').map_or("", |at| &query.prefix[..=at]);
     if !start.is_empty() {
         // Such a prefix matches no key, although as a path it might resolve.
-        if !can_begin_keys(start) {
+        if !can_begin_keys(start) || query.is_reserved(start) {
             return Ok((found, None));
         }
         let start_status =
@@ -133,7 +171,13 @@ impl ListQuery {
         limit: i32,
     ) -> ListQuery {
         let [prefix, after] = [prefix, after].map(|text| text.clone().unwrap_or_default());
-        ListQuery { prefix, delimiter: delimiter.clone(), after, limit: limit as usize }
+        ListQuery {
+            prefix,
+            delimiter: delimiter.clone(),
+            after,
+            limit: limit as usize,
+            history: History::Absent,
+        }
     }
 
     /// Returns the common prefix that a key is rolled up into, if any.
@@ -141,6 +185,10 @@ impl ListQuery {
         let delimiter = self.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
         let at = key.get(self.prefix.len()..)?.find(delimiter)?;
         Some(&key[..self.prefix.len() + at + delimiter.len()])
+    }
+
+    fn is_reserved(&self, key: &str) -> bool {
+        self.history != History::Absent && is_reserved_key(key)
     }
 
     /// Whether the listing descends into a directory.
@@ -155,6 +203,8 @@ struct Walk<'a> {
     query: &'a ListQuery,
     /// The stack of directories that leads to the current position.
     levels: Vec<Level>,
+    /// The place of the last version that was returned.
+    previous: Option<(String, Reverse<u64>)>,
 }
 
 impl Walk<'_> {
@@ -164,27 +214,39 @@ impl Walk<'_> {
 
     /// Starts reading the directory whose keys start with `key`.
     async fn enter(&mut self, key: String) -> S3Result<()> {
-        let mut level = Level { key, pending: BTreeMap::new(), last: None, is_exhausted: false };
+        let mut level =
+            Level { key, pending: BTreeMap::new(), last: Position::default(), is_exhausted: false };
         let first_component = |text: &str| {
             text.strip_prefix(&*level.key).map(|rest| rest.split('/').next().unwrap_or(rest).to_owned())
         };
-        let first_name = first_component(&self.query.after).filter(|name| !name.is_empty());
-        let first_name = first_name.max(first_component(&self.query.prefix)).filter(|name| !name.is_empty());
+        let after_name = first_component(&self.query.after);
+        let first_name =
+            after_name.clone().max(first_component(&self.query.prefix)).filter(|name| !name.is_empty());
         if let Some(name) = first_name {
             // A directory whose name is a prefix of `name` may have keys that sort after it.
             for (at, _) in name.char_indices().filter(|(at, c)| *at > 0 && *c < '/') {
                 let key = format!("{}{}/", level.key, &name[..at]);
                 // Snapshots are listed only under a prefix that names them, by which the request is decided.
-                if !can_begin_keys(&key) || &key[level.key.len()..] == SNAPSHOTS {
+                if !can_begin_keys(&key)
+                    || &key[level.key.len()..] == SNAPSHOTS
+                    || self.query.is_reserved(&key)
+                {
                     continue;
                 }
                 if let Some(status) =
                     self.directories.stat(&self.path(&key)).await?.filter(|status| status.directory)
                 {
-                    level.pending.insert(key, status);
+                    level.pending.insert((key, Reverse(0)), status);
                 }
             }
-            level.last = name_before(&name);
+            level.last = match self.query.history {
+                // A key can have any number of versions, so those that precede the listing are not read.
+                History::Listed { after } if after_name.as_ref() == Some(&name) && can_begin_keys(&name) => {
+                    let is_key = self.query.after.len() == level.key.len() + name.len();
+                    Position { name: Some(name), version: Some(after.filter(|_| is_key).unwrap_or(OLDEST)) }
+                }
+                _ => Position { name: name_before(&name), version: None },
+            };
         }
         self.levels.push(level);
         Ok(())
@@ -196,41 +258,51 @@ impl Walk<'_> {
         while let Some(level) = self.levels.last_mut() {
             let is_ready = |key: &str| {
                 let name = &key[level.key.len()..];
-                level.is_exhausted || level.last.as_deref().is_some_and(|last| name <= last)
+                level.is_exhausted || level.last.name.as_deref().is_some_and(|last| name <= last)
             };
-            let Some(first) = level.pending.first_entry().filter(|first| is_ready(first.key())) else {
+            let Some(first) = level.pending.first_entry().filter(|first| is_ready(&first.key().0)) else {
                 if level.is_exhausted {
                     self.levels.pop();
                     continue;
                 }
                 let (directory, after) = (level.key.clone(), level.last.clone());
-                let EntryPage { entries, more } =
-                    self.directories.page(&self.path(&directory), after.as_deref()).await?;
+                let (entries, next) = self.directories.page_from(&self.path(&directory), &after).await?;
                 let Some(level) = self.levels.last_mut() else { continue };
-                level.is_exhausted = !more || entries.is_empty();
-                level.last = entries.last().map(|entry| entry.path.clone()).or(after);
+                level.is_exhausted = next.is_none();
+                level.last = next.unwrap_or(after);
                 for entry in entries {
                     let slash = if entry.directory { "/" } else { "" };
-                    level.pending.insert(format!("{directory}{}{slash}", entry.path), entry);
+                    let sequence = Reverse(version_of(&entry).sequence);
+                    level.pending.insert((format!("{directory}{}{slash}", entry.path), sequence), entry);
                 }
                 // Names are sorted, so no later name can match the prefix either.
                 let name_prefix = self.query.prefix.strip_prefix(&*directory).unwrap_or_default();
                 let is_past = |last: &String| !last.starts_with(name_prefix) && &**last > name_prefix;
-                level.is_exhausted |= !name_prefix.contains('/') && level.last.as_ref().is_some_and(is_past);
+                level.is_exhausted |=
+                    !name_prefix.contains('/') && level.last.name.as_ref().is_some_and(is_past);
                 continue;
             };
-            let (key, status) = first.remove_entry();
+            let ((key, sequence), status) = first.remove_entry();
             let after = &*self.query.after;
             let prefix = &*self.query.prefix;
             if !(key.starts_with(prefix) || status.directory && prefix.starts_with(&*key)) {
                 continue;
             }
-            if status.kind != FileKind::Regular {
-                // A special file, or a symbolic link that does not resolve to an object.
+            if status.kind != FileKind::Regular || self.query.is_reserved(&key) {
+                // A special file, a symbolic link that does not resolve to an object, or the history.
                 continue;
             }
             if !status.directory {
-                if &*key > after {
+                let History::Listed { after: after_version } = self.query.history else {
+                    if &*key > after {
+                        return Ok(Some((key, status)));
+                    }
+                    continue;
+                };
+                // The master repeats a key's versions if the `null` version that ended a page is gone.
+                let place = Some((key.clone(), sequence));
+                if place > self.previous && (&*key > after || key == after && after_version.is_some()) {
+                    self.previous = place;
                     return Ok(Some((key, status)));
                 }
                 continue;
@@ -339,7 +411,7 @@ mod tests {
             let parents = keys.iter().flat_map(|key| key.match_indices('/').map(|(at, _)| format!("/b/{}", &key[..at])));
             let directories = parents.chain(["/b".to_owned()]).collect();
             let bucket = Bucket { files: keys.iter().map(|key| format!("/b/{key}")).collect(), directories, page };
-            let mut query = ListQuery { prefix, delimiter, after: String::new(), limit };
+            let mut query = ListQuery { prefix, delimiter, limit, ..ListQuery::default() };
             let (whole, _) = expected(&keys, &ListQuery { limit: usize::MAX, ..query.clone() });
             let mut all = Vec::new();
             // Read all pages.

@@ -4,7 +4,7 @@
 //! connected. A call to the master cannot be taken back and may be slow, and meanwhile the client may give up
 //! and store newer data through another gateway.
 
-use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
+use cairn_client::{ClientError, FileStatus, MasterError, MasterRequest, ObjectLock, Replaces};
 use s3s::{S3Result, s3_error};
 
 use super::folders::Folder;
@@ -34,6 +34,8 @@ pub(crate) struct NewObject<'a> {
     pub(crate) conditions: &'a Conditions,
     pub(crate) metadata: &'a ObjectMetadata,
     pub(crate) mode: NewMode,
+    /// Without one, the bucket's default retention applies.
+    pub(crate) lock: Option<ObjectLock>,
 }
 
 impl User {
@@ -62,18 +64,9 @@ impl User {
     }
 
     /// Publishes a temporary file under the object's key, with its metadata. Deletes the file on failure.
-    pub(crate) async fn publish(
-        &self,
-        from: &str,
-        object: &ObjectPath,
-        conditions: &Conditions,
-        metadata: &ObjectMetadata,
-        mode: NewMode,
-    ) -> S3Result<FileStatus> {
-        let published = match self.proceed_to_publish(object, conditions, Expect::Current).await {
-            Ok(replaces) => {
-                self.try_publish(from, NewObject { object, conditions, metadata, mode }, replaces).await
-            }
+    pub(crate) async fn publish(&self, from: &str, new: NewObject<'_>) -> S3Result<FileStatus> {
+        let published = match self.proceed_to_publish(new.object, new.conditions, Expect::Current).await {
+            Ok(replaces) => self.try_publish(from, new, replaces).await,
             Err(error) => Err(error),
         };
         if published.is_err() {
@@ -89,7 +82,7 @@ impl User {
         new: NewObject<'_>,
         mut replaces: Replaces,
     ) -> S3Result<FileStatus> {
-        let NewObject { object, conditions, metadata, mode } = new;
+        let NewObject { object, conditions, metadata, mode, .. } = new;
         let text = metadata.checked_text()?;
         let mut has_made_parents = false;
         let attempts = async {
@@ -133,10 +126,21 @@ impl User {
     async fn rename_to_key(
         &self,
         from: &str,
-        NewObject { object, mode, .. }: NewObject<'_>,
+        NewObject { object, mode, lock, .. }: NewObject<'_>,
         replaces: Replaces,
         text: &str,
     ) -> cairn_client::Result<FileStatus> {
+        if let Some(lock) = lock {
+            let request = MasterRequest::PublishLocked {
+                from: from.to_owned(),
+                to: object.path.clone(),
+                replaces,
+                notes: text.to_owned(),
+                mode: mode.bits(),
+                lock,
+            };
+            return self.cluster.file_status(request).await;
+        }
         match self.cluster.publish_new(from, &*object.path, replaces, text, mode.bits()).await {
             // A master of an earlier release has neither ACLs nor this request.
             Err(ClientError::Master(MasterError::Protocol(_))) => {

@@ -14,7 +14,6 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use crate::access::User;
-use crate::checks::check_version;
 use crate::checksums::{DeclaredChecksums, Hashing, StoredChecksum, set_checksum};
 use crate::conditions::{Conditions, date};
 use crate::errors::{custom, is_missing, s3_error_for};
@@ -190,14 +189,18 @@ fn with_expires<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -
 
 pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiResult<GetObjectOutput> {
     let input = req.input;
-    check_version(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
-    let (status, metadata, reader) = user.open(&store.root.object_path(&input.bucket, &input.key)?).await?;
+    let object = store.root.object_path(&input.bucket, &input.key)?;
+    let (status, metadata, reader) = user.open_version(&object).await?;
     Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
     let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = GetObjectOutput::default();
     describe!(output, input, &status, &metadata, span);
-    output.expiration = user.expiration(&input.key, &status);
+    output.expiration =
+        user.expiration(&input.key, &status).filter(|_| !user.is_noncurrent(&object, &status));
+    output.version_id = user.found_id(&object, &status).await?;
+    (output.object_lock_mode, output.object_lock_retain_until_date, output.object_lock_legal_hold_status) =
+        user.lock_headers(&object, &status);
     output.tag_count = (!metadata.tags.is_empty()).then_some(metadata.tags.len() as i32);
     // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
@@ -207,14 +210,18 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiRes
 
 pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> ApiResult<HeadObjectOutput> {
     let input = req.input;
-    check_version(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
-    let (status, metadata) = user.readable(&store.root.object_path(&input.bucket, &input.key)?).await?;
+    let object = store.root.object_path(&input.bucket, &input.key)?;
+    let (status, metadata) = user.readable_version(&object).await?;
     Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
     let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = HeadObjectOutput::default();
     describe!(output, input, &status, &metadata, span);
-    output.expiration = user.expiration(&input.key, &status);
+    output.expiration =
+        user.expiration(&input.key, &status).filter(|_| !user.is_noncurrent(&object, &status));
+    output.version_id = user.found_id(&object, &status).await?;
+    (output.object_lock_mode, output.object_lock_retain_until_date, output.object_lock_legal_hold_status) =
+        user.lock_headers(&object, &status);
     let mut response = with_expires(output, &req.extensions, &metadata);
     if !metadata.tags.is_empty() {
         response.headers.insert("x-amz-tagging-count", metadata.tags.len().into());

@@ -16,7 +16,7 @@ use cairn_core_types::message::PackKey;
 use s3s::{S3Error, S3Result};
 use tokio::sync::OnceCell;
 
-use super::publishing::{Expect, is_conflict};
+use super::publishing::{Expect, NewObject, is_conflict};
 use crate::access::User;
 use crate::body::{BLOCK_BYTES, Blocks, Content};
 use crate::conditions::Conditions;
@@ -212,6 +212,7 @@ impl User {
             file.write_bytes(data).await.map_err(staging_error)?;
         }
         file.close().await.map_err(staging_error)?;
-        self.publish(&path, put.object, put.conditions, metadata, put.mode).await
+        let SmallPut { object, conditions, mode, .. } = *put;
+        self.publish(&path, NewObject { object, conditions, metadata, mode, lock: None }).await
     }
 }

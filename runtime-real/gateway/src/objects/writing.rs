@@ -1,11 +1,12 @@
 //! `PutObject`, and form uploads, which `s3s` passes to the same handler.
 
 use axum::http::header::EXPECT;
-use cairn_client::FileStatus;
+use cairn_client::{FileStatus, ObjectLock};
 use cairn_core_types::message::PackKey;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Request, S3Result, s3_error};
 
+use super::publishing::NewObject;
 use super::small::{SmallPut, is_small};
 use crate::access::decision::Target;
 use crate::access::operations::Feature;
@@ -22,6 +23,8 @@ use crate::permissions::NewMode;
 use crate::responses::{ApiResult, Encoding, headers};
 use crate::store::{PurgeScope, Store};
 use crate::uploads;
+use crate::versions::locks::requested_lock;
+use crate::versions::{published_id, with_version};
 
 pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiResult<PutObjectOutput> {
     let trailers = req.extensions.get().cloned();
@@ -55,8 +58,10 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
     let user = match location {
         // The key of a form was not known at admission.
         Some(_) => {
-            let features =
+            let mut features =
                 Feature::of(acl, input.tagging.as_ref().is_some_and(|tags| !tags.is_empty()), &conditions);
+            features.extend(input.object_lock_mode.as_ref().map(|_| Feature::Retention));
+            features.extend(input.object_lock_legal_hold_status.as_ref().map(|_| Feature::LegalHold));
             Caller::of(&req.extensions)?
                 .authorize(&input.bucket, Target::Object(&input.key), &features)
                 .await?
@@ -71,6 +76,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
             "preconditions are not supported for a key that ends with a slash"
         ));
     }
+    let lock = user.check_lock(&object, requested_lock!(input)?).await?;
     let mode = user.object_mode(acl, &input.bucket, &input.key).await?;
     let mut metadata = ObjectMetadata {
         headers: headers!(input),
@@ -91,13 +97,14 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
         reservation: None,
     };
     content.check_size()?;
-    let status = if !object.is_directory && is_small(content.length) {
+    // An edit cannot carry a lock.
+    let status = if !object.is_directory && lock.is_none() && is_small(content.length) {
         let mode = NewMode::of(mode);
         let expects_continue = req.headers.contains_key(EXPECT);
         let put = SmallPut { object: &object, conditions: &conditions, mode, expects_continue };
         user.put_small(put, content, &mut metadata).await?
     } else {
-        Box::pin(user.put_streamed(&object, &conditions, mode, content, &mut metadata)).await?
+        Box::pin(user.put_streamed(&object, &conditions, mode, lock, content, &mut metadata)).await?
     };
     user.apply_owner_acl(&status, owner_bits(input.acl.as_ref())).await?;
     let expiration = user.expiration(&input.key, &status);
@@ -107,7 +114,7 @@ pub(crate) async fn put(store: &Store, req: S3Request<PutObjectInput>) -> ApiRes
         set_checksum!(metadata.checksum, output);
         output.checksum_type = Some(s3s::dto::ChecksumType::from_static(s3s::dto::ChecksumType::FULL_OBJECT));
     }
-    let mut response = S3Response::new(output);
+    let mut response = with_version(output, published_id(&status));
     if let Some(location) = location {
         response.extensions.insert(location);
     }
@@ -121,6 +128,7 @@ impl User {
         object: &ObjectPath,
         conditions: &Conditions,
         mode: Option<u16>,
+        lock: Option<ObjectLock>,
         content: Content,
         metadata: &mut ObjectMetadata,
     ) -> S3Result<FileStatus> {
@@ -136,7 +144,8 @@ impl User {
         metadata.etag = stored.etag;
         metadata.checksum = stored.checksum;
         if !object.is_directory {
-            return self.publish(&stored.path, object, conditions, metadata, NewMode::of(mode)).await;
+            let new = NewObject { object, conditions, metadata, mode: NewMode::of(mode), lock };
+            return self.publish(&stored.path, new).await;
         }
         self.discard(&stored.path, PurgeScope::Entry).await;
         self.mark(object, metadata.clone(), mode).await

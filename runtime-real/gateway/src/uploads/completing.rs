@@ -8,7 +8,7 @@
 //! The directory stays for a while as the record of the completion, under a name that listings of uploads
 //! skip.
 
-use cairn_client::{ClientError, FileId, FileStatus, MasterError, Replaces};
+use cairn_client::{ClientError, FileId, FileStatus, MasterError, MasterRequest, Replaces};
 use s3s::dto::CompletedPart;
 use s3s::{S3Result, s3_error};
 
@@ -22,6 +22,7 @@ use crate::metadata::{Joined, ObjectMetadata, Upload};
 use crate::objects::publishing::{Expect, NewObject};
 use crate::permissions::NewMode;
 use crate::store::{ATTEMPTS, PurgeScope};
+use crate::versions::published_id;
 
 /// The minimum size of every part but the last.
 const MIN_PART_BYTES: u64 = 5 * 1024 * 1024;
@@ -42,9 +43,16 @@ fn runs(parts: &[Part]) -> Vec<(u32, u64)> {
     if runs.len() <= MAX_RUNS { runs } else { Vec::new() }
 }
 
+/// The object that an upload became.
+pub(crate) struct Completion {
+    pub(crate) metadata: ObjectMetadata,
+    /// Its status, unless an earlier request stored it.
+    pub(crate) stored: Option<FileStatus>,
+    pub(crate) version_id: Option<String>,
+}
+
 impl User {
-    /// Completes an upload from the listed parts, if they match the declared size and checksums. Returns the
-    /// object's metadata, and its status unless an earlier request stored it.
+    /// Completes an upload from the listed parts, if they match the declared size and checksums.
     pub(crate) async fn complete(
         &self,
         id: &str,
@@ -53,15 +61,16 @@ impl User {
         listed_parts: Vec<CompletedPart>,
         conditions: &Conditions,
         declared: &DeclaredObject,
-    ) -> S3Result<(ObjectMetadata, Option<FileStatus>)> {
+    ) -> S3Result<Completion> {
         for _ in 0..ATTEMPTS {
             let state = self.load_upload(id, bucket, key).await?;
             if state.is_completed {
-                return if consists_of(&state.metadata, &listed_parts) {
-                    declared.check_stored(&state.metadata).map(|()| (state.metadata, None))
-                } else {
-                    Err(no_such_upload())
-                };
+                if !consists_of(&state.metadata, &listed_parts) {
+                    return Err(no_such_upload());
+                }
+                declared.check_stored(&state.metadata)?;
+                let version_id = self.version_id_of(&state.upload).await?;
+                return Ok(Completion { metadata: state.metadata, stored: None, version_id });
             }
             let object = self.root.object_path(bucket, key)?;
             let plan = match self.plan_object(&state, &listed_parts, declared).await {
@@ -106,7 +115,8 @@ impl User {
                 }
             }
             let mode = NewMode::of(state.upload.mode);
-            let new = NewObject { object: &object, conditions, metadata: &metadata, mode };
+            let new =
+                NewObject { object: &object, conditions, metadata: &metadata, mode, lock: state.upload.lock };
             let published = self.try_publish(&joined_file, new, replaces).await;
             if published.is_err() && self.file_at(&joined_file).await? != Some(file) {
                 // A concurrent request for the same completion published it.
@@ -115,9 +125,17 @@ impl User {
             let status = published?;
             self.apply_owner_acl(&status, state.upload.owner_bits).await?;
             self.retire(state, &metadata, file).await;
-            return Ok((metadata, Some(status)));
+            return Ok(Completion { metadata, version_id: published_id(&status), stored: Some(status) });
         }
         Err(s3_error!(SlowDown, "other requests are completing this upload concurrently; retry later"))
+    }
+
+    /// Returns the id of the version that an earlier request made of an upload, if it still exists. The file
+    /// has it, so a crash of that request's gateway loses nothing.
+    async fn version_id_of(&self, upload: &Upload) -> S3Result<Option<String>> {
+        let Some(joined) = self.versioning().and(upload.joined.as_ref()) else { return Ok(None) };
+        let status = self.gateway.file_status(MasterRequest::StatFile { file: FileId(joined.file) }).await;
+        Ok(if_exists(status).map_err(|error| s3_error_for(error, ""))?.as_ref().and_then(published_id))
     }
 
     async fn file_at(&self, path: &str) -> S3Result<Option<FileId>> {

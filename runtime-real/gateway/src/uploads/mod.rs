@@ -21,7 +21,10 @@ use crate::objects::listing::ListQuery;
 use crate::objects::reading::Body;
 use crate::responses::{ApiResult, Encoding, bytes, headers, owner, respond};
 use crate::store::Store;
+use crate::versions::locks::requested_lock;
+use crate::versions::reading::source_error;
 use claims::DeclaredObject;
+use completing::Completion;
 
 /// Returns the scheme and host that the client used. A proxy reports HTTPS in `x-forwarded-proto`.
 pub(crate) fn origin(headers: &HeaderMap, uri: &Uri, extensions: &Extensions) -> String {
@@ -43,6 +46,7 @@ pub(crate) async fn create(
         return Err(s3_error!(InvalidArgument, "an object whose key ends with a slash must be empty"));
     }
     user.check_destination(&object, &Conditions::default()).await?;
+    let lock = user.check_lock(&object, requested_lock!(input)?).await?;
     let mode =
         user.object_mode(input.acl.as_ref().map(ObjectCannedACL::as_str), &input.bucket, &input.key).await?;
     let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
@@ -63,6 +67,7 @@ pub(crate) async fn create(
             is_full,
             mode,
             owner_bits: owner_bits(input.acl.as_ref()),
+            lock,
             initiator: user.acts_as_owner().then(|| user.sender().to_owned()),
             joined: None,
         }),
@@ -140,7 +145,8 @@ pub(crate) async fn copy_part(
     let user = User::of(&req.extensions)?;
     let state = user.upload_for(&input.upload_id, &input.bucket, &input.key, input.part_number).await?;
     let (from, source_user) = store.source(&req.extensions, &req.headers).await?;
-    let (status, old, reader) = source_user.open(&from).await?;
+    let (status, old, reader) = source_user.open_version(&from).await.map_err(source_error)?;
+    let copy_source_version_id = source_user.found_id(&from, &status).await?;
     Conditions::of_source(&req.extensions).check_copying(&status, &old)?;
     let range = match input.copy_source_range {
         Some(range) => source_range(&range, bytes(&status))?,
@@ -157,7 +163,11 @@ pub(crate) async fn copy_part(
     let mut result =
         CopyPartResult { e_tag, last_modified: Some(modified(&status)), ..CopyPartResult::default() };
     set_checksum!(metadata.checksum, result);
-    respond(UploadPartCopyOutput { copy_part_result: Some(result), ..UploadPartCopyOutput::default() })
+    respond(UploadPartCopyOutput {
+        copy_part_result: Some(result),
+        copy_source_version_id,
+        ..UploadPartCopyOutput::default()
+    })
 }
 
 pub(crate) async fn complete(
@@ -169,13 +179,14 @@ pub(crate) async fn complete(
     let claimed =
         DeclaredObject { length: input.mpu_object_size, checksum: fields!(input), kind: input.checksum_type };
     let conditions = Conditions::of(&req.extensions);
-    let (metadata, stored) =
+    let Completion { metadata, stored, version_id } =
         user.complete(&input.upload_id, &input.bucket, &input.key, parts, &conditions, &claimed).await?;
     let mut output = CompleteMultipartUploadOutput {
         expiration: stored.and_then(|status| user.expiration(&input.key, &status)),
         location: Some(format!("{}{}", origin(&req.headers, &req.uri, &req.extensions), req.uri.path())),
         bucket: Some(input.bucket),
         key: Some(input.key),
+        version_id,
         e_tag: Some(ETag::Strong(metadata.etag.clone())),
         ..CompleteMultipartUploadOutput::default()
     };
