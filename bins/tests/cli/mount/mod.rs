@@ -24,6 +24,7 @@ mod reads;
 mod revocation;
 mod security_xattrs;
 mod stalls;
+mod versioned_buckets;
 mod write_back;
 mod writes;
 

@@ -18,5 +18,6 @@ mod recordings;
 mod secure;
 mod startup;
 mod stats;
+pub(crate) mod versioning;
 
 use super::*;
