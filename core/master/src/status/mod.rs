@@ -21,7 +21,7 @@ use crate::balance::Balancer;
 use crate::class_scan::ClassScan;
 use crate::cluster::Cluster;
 use crate::compaction::Compaction;
-use crate::context::Context;
+use crate::context::{Context, RECONNECT_TIMEOUT};
 use crate::delegations::Delegations;
 use crate::deletion::ReplicaDeletion;
 use crate::drain;
@@ -165,12 +165,16 @@ impl Report<'_> {
     /// yet.
     fn server_statuses(&self) -> Vec<ServerStatus> {
         let registered = self.cluster.servers.iter().map(|(id, server)| self.server_status(id, server));
+        // A follower hears no heartbeats, so a new leader can tell nothing before the servers have had time to
+        // connect.
+        let is_new_leader = self.cx.has_led_for_less_than(RECONNECT_TIMEOUT);
         let silence = self.cx.uptime().as_ms();
+        let silence = if is_new_leader { silence.min(RECONNECT_TIMEOUT.as_ms()) } else { silence };
         let absent = self.cluster.absent(self.cx).map(|(id, place)| ServerStatus {
             server: id,
             address: place.address.clone(),
             rack: place.rack.clone(),
-            live: silence < self.cx.config.dead_after_ms,
+            live: is_new_leader || silence < self.cx.config.dead_after_ms,
             last_heartbeat_ms: silence,
             replicas: 0,
             total_bytes: 0,

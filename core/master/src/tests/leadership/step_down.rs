@@ -99,6 +99,21 @@ fn reelected_leader_serves_at_once_but_repairs_only_after_a_new_grace_period() {
 }
 
 #[test]
+fn new_leader_reports_a_chunkserver_as_dead_only_after_it_has_had_time_to_connect() {
+    let mut f = Fixture::new("aaa", config());
+    let control = Control::install(&mut f.rig);
+    f.run(DEAD_AFTER);
+    control.set(&mut f.rig, Mode::Following(0));
+    control.elect(&mut f.rig);
+    let live = |f: &mut Fixture| f.rig.status().servers.iter().filter(|server| server.live).count();
+    assert_eq!(live(&mut f), 3);
+    f.stop(3);
+    (1..=2).for_each(|server| f.start(server));
+    f.run(crate::context::RECONNECT_TIMEOUT.as_ms());
+    assert_eq!(live(&mut f), 2);
+}
+
+#[test]
 fn change_fails_at_once_during_a_transfer_and_its_retry_succeeds_if_the_leader_stays() {
     let mut f = Fixture::new("aaa", config());
     let control = Control::install(&mut f.rig);
