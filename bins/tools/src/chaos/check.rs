@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bytes::Bytes;
 use cairn_core::id::{ChunkUuid, ClusterId};
-use cairn_core::message::{ExtentPlan, GroupPlan};
+use cairn_core::message::{ExtentPlan, GroupPlan, UserKind};
 use runtime_real::client::Cluster;
 use workload::checker::health;
 use workload::content::Content;
@@ -140,6 +140,8 @@ async fn verify_files<W: ExpectedContent>(
         for extent in extents.await.map_err(|error| format!("{path}: {error:#}"))? {
             // A shard that no longer depends on its stripe is fully replicated.
             let is_encoded = extent.group.is_some() && extent.replicas.len() == 1;
+            let target =
+                if is_encoded { 1 } else { chunk_target(client, &extent, target).await?.min(volumes.len()) };
             let verify = || {
                 // Identify a stripe by its last parity chunk, which is unique to it.
                 let is_new = |group: &&GroupPlan| {
@@ -148,7 +150,7 @@ async fn verify_files<W: ExpectedContent>(
                 if let Some(group) = extent.group.as_deref().filter(is_new) {
                     stripes::compare(cluster, volumes, group)?;
                 }
-                verify_chunk(cluster, volumes, expected, &extent, if is_encoded { 1 } else { target })
+                verify_chunk(cluster, volumes, expected, &extent, target)
             };
             let verified = tokio::task::block_in_place(verify);
             stats.replicas += verified.map_err(|text| format!("{path}, {}: {text}", extent.chunk.chunk))?;
@@ -156,6 +158,23 @@ async fn verify_files<W: ExpectedContent>(
         }
     }
     Ok(CheckStats { stripe_count: seen_stripes.len(), ..stats })
+}
+
+/// Returns the number of replicas that the chunk of an extent needs, given that its file needs `target`. A shared
+/// chunk has as many as its most demanding file, and is not lowered while anything but a file refers to it.
+async fn chunk_target(client: &Cluster, extent: &ExtentPlan, mut target: usize) -> Result<usize, String> {
+    if extent.replicas.len() <= target {
+        return Ok(target);
+    }
+    let chunk = client.users(extent.chunk.chunk).await.map_err(|error| error.to_string())?;
+    for user in &chunk.users {
+        let needs = match user.kind {
+            UserKind::File => client.stat(&user.path).await.map_err(|error| error.to_string())?.replication,
+            _ => chunk.replicas,
+        };
+        target = target.max(needs.into());
+    }
+    Ok(target)
 }
 
 /// Verifies all replicas of a chunk, which must be on exactly the servers that the master lists.
