@@ -22,7 +22,7 @@ use crate::encryption::{self, Sse};
 use crate::errors::{bucket_exists, custom};
 use crate::store::Store;
 use crate::versions::locks::LOCK_HEADERS;
-use crate::versions::parse_id;
+use crate::versions::parse_parameter;
 
 const AUTHORIZATION_PARAMS: [&str; 4] = ["prefix", "delimiter", "uploadId", "versionId"];
 
@@ -59,7 +59,7 @@ impl S3Access for Admission {
         let acl = request.headers().get("x-amz-acl").and_then(|acl| acl.to_str().ok());
         let has_tags = request.headers().get_all("x-amz-tagging").iter().any(|tags| !tags.is_empty());
         let mut features = Feature::of(acl, has_tags, &conditions);
-        features.extend(parse_id(version.as_deref())?.map(Feature::Version));
+        features.extend(parse_parameter(version.as_deref())?.map(Feature::Version));
         let call = request.s3_op().name();
         for (name, feature) in LOCK_HEADERS.iter().filter(|(name, _)| request.headers().contains_key(*name)) {
             // A form has fields instead.

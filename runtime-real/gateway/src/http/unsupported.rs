@@ -12,7 +12,7 @@ use crate::checks::{decoded, pairs};
 use crate::checksums::is_empty_body_checksum;
 use crate::encryption::{Sse, is_guaranteed};
 use crate::versions::locks::is_lock_header;
-use crate::versions::{no_such_version, parse_id};
+use crate::versions::{no_such_version, parse_parameter};
 
 /// The decoded names and values of a query string.
 pub(super) type Query = Vec<(String, String)>;
@@ -232,7 +232,7 @@ pub(super) fn check(request: &Parts, path: &str) -> S3Result<Query> {
             ));
         }
         if name == "versionId"
-            && parse_id(Some(value))?.is_some_and(|id| id != VersionId::NULL && !takes_version)
+            && parse_parameter(Some(value))?.is_some_and(|id| id != VersionId::NULL && !takes_version)
         {
             return Err(no_such_version());
         }

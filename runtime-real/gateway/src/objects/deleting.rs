@@ -47,6 +47,8 @@ pub(crate) async fn delete_object(
     store: &Store,
     req: S3Request<DeleteObjectInput>,
 ) -> ApiResult<DeleteObjectOutput> {
+    // An empty id, as from an unset variable, must not delete the current version.
+    parse_id(req.input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
     let object = store.root.object_path(&req.input.bucket, &req.input.key)?;
     let conditions = Conditions::of(&req.extensions);

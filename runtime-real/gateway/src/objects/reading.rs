@@ -22,6 +22,7 @@ use crate::names::ObjectPath;
 use crate::responses::{ApiResult, bytes, describe};
 use crate::store::Store;
 use crate::uploads::parts::check_number;
+use crate::versions::parse_id;
 
 /// The maximum number of attempts to open an object that is being replaced concurrently.
 const ATTEMPTS: usize = 100;
@@ -189,6 +190,7 @@ fn with_expires<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -
 
 pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiResult<GetObjectOutput> {
     let input = req.input;
+    parse_id(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
     let object = store.root.object_path(&input.bucket, &input.key)?;
     let (status, metadata, reader) = user.open_version(&object).await?;
@@ -210,6 +212,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiRes
 
 pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> ApiResult<HeadObjectOutput> {
     let input = req.input;
+    parse_id(input.version_id.as_deref())?;
     let user = User::of(&req.extensions)?;
     let object = store.root.object_path(&input.bucket, &input.key)?;
     let (status, metadata) = user.readable_version(&object).await?;

@@ -203,7 +203,7 @@ pub(crate) async fn list_versions(
         page.next
     } else {
         let marker = input.version_id_marker.unwrap_or_default();
-        let after = super::parse_id(Some(&marker))
+        let after = super::parse_parameter(Some(&marker))
             .map_err(|_| s3_error!(InvalidArgument, "version-id-marker is not a version id"))?;
         if after.is_some() && query.after.is_empty() {
             return Err(s3_error!(InvalidArgument, "a version-id-marker needs a key-marker"));

@@ -24,9 +24,13 @@ pub(crate) fn no_such_version() -> S3Error {
     s3_error!(NoSuchVersion, "no such version")
 }
 
-/// Parses a version id. An empty one counts as absent.
 pub(crate) fn parse_id(text: Option<&str>) -> S3Result<Option<VersionId>> {
-    text.filter(|text| !text.is_empty()).map(|text| text.parse().map_err(|_| no_such_version())).transpose()
+    text.map(|text| text.parse().map_err(|_| no_such_version())).transpose()
+}
+
+/// Parses the version id of a query, in which an empty one counts as absent.
+pub(crate) fn parse_parameter(text: Option<&str>) -> S3Result<Option<VersionId>> {
+    parse_id(text.filter(|text| !text.is_empty()))
 }
 
 /// Returns the id and the lock of a file in a versioned bucket.
