@@ -182,7 +182,8 @@ async fn preview(lifecycle: &Lifecycle, args: &LifecycleArgs, lines: &mut Vec<St
     let preview = lifecycle.preview(&args.bucket, args.include_disabled, args.limit).await?;
     let row = |due: &Due| {
         let size = due.bytes.map_or("incomplete upload".into(), output::size);
-        vec![escaped(&due.key).into_owned(), size, escaped(&due.rule).into_owned()]
+        let version = due.version.as_ref().map(|id| format!(" (version {id})")).unwrap_or_default();
+        vec![format!("{}{version}", escaped(&due.key)), size, escaped(&due.rule).into_owned()]
     };
     if !preview.due.is_empty() {
         lines.push(output::table(&["KEY", "SIZE", "RULE"], preview.due.iter().map(row).collect(), &[1]));
@@ -199,7 +200,14 @@ async fn preview(lifecycle: &Lifecycle, args: &LifecycleArgs, lines: &mut Vec<St
         ));
     }
     lines.push(format!("Nothing was changed. A pass now would end with {}", pass_text(&preview.totals)));
-    let due = |due: &Due| json!({ "key": due.key, "rule": due.rule, "bytes": due.bytes, "upload": due.bytes.is_none() });
+    let due = |due: &Due| {
+        let mut value =
+            json!({ "key": due.key, "rule": due.rule, "bytes": due.bytes, "upload": due.bytes.is_none() });
+        if let Some(version) = &due.version {
+            value["version"] = json!(version);
+        }
+        value
+    };
     let transitions =
         preview.transitions.iter().map(|(prefix, days)| json!({ "prefix": prefix, "days": days }));
     Ok(json!({
