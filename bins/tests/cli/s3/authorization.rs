@@ -23,6 +23,8 @@ fn variants(row: &Row) -> BTreeMap<String, BTreeSet<Need>> {
             additional.insert(feature.into(), (action.into(), resource, right.into()));
         }
     }
+    // It matters only for a locked version, which `versions::access` has.
+    additional.remove("A governance bypass");
     let is_on_object = row.target.contains("/key") || row.action.ends_with("Object");
     let main = (row.action.into(), if is_on_object { "/key" } else { "" }, row.right.into());
     let plain: BTreeSet<Need> = additional.remove("A source").into_iter().chain([main]).collect();
@@ -63,10 +65,13 @@ fn is_denied(reply: &Reply) -> bool {
 }
 
 fn is_served(reply: &Reply) -> bool {
-    let lacks_setting = ["TagSet", "Configuration", "Policy"].iter().any(|end| reply.code().ends_with(end));
+    let lacks_setting = ["TagSet", "Configuration", "ConfigurationNotFoundError", "Policy"]
+        .iter()
+        .any(|end| reply.code().ends_with(end));
     reply.status / 100 == 2 && !reply.text().contains("<Error>")
         || reply.status == 404 && lacks_setting
-        || reply.code() == "409 BucketNotEmpty"
+        || ["409 BucketNotEmpty", "409 InvalidBucketState"].contains(&&*reply.code())
+        || reply.status == 400 && reply.text().contains("no object lock")
 }
 
 #[test]

@@ -72,10 +72,10 @@ fn pass_spares_open_files_and_removes_incomplete_uploads() {
     let [stale, surviving] = ["tmp/a", "b"].map(|key| ann.begin_upload(key, &[]));
     let abort = "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>";
     let noncurrent =
-        "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
+        "<NoncurrentVersionTransition><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionTransition>";
     assert_contains(
         &put_rules(&ann, "Enabled", &[("", LONG_AGO), ("a", noncurrent)]).text(),
-        "NoncurrentVersionExpiration",
+        "NoncurrentVersionTransition",
     );
     assert_contains(&put_rules(&ann, "Enabled", &[("", COLD)]).text(), "5 chunkservers");
     assert_eq!(ann.code("GET", "/logs?lifecycle"), "404 NoSuchLifecycleConfiguration");

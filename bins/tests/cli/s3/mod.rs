@@ -27,6 +27,7 @@ mod small_objects;
 mod standbys;
 mod state_directory;
 mod stepping;
+mod versions;
 
 use rusty_s3::actions::{CreateMultipartUpload, S3Action};
 use rusty_s3::{Bucket, Credentials, Method, UrlStyle};

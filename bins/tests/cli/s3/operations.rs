@@ -1,6 +1,7 @@
 //! Checks the tables of operations in `docs/reference/s3-compatibility.md`: sends each request as listed, as
 //! every kind of user.
 
+use super::versions::{FAR_DATE, GOVERNANCE, hold_document, locked_bucket, retention_document};
 use super::*;
 
 pub(super) const MANUAL: &str = include_str!("../../../../docs/reference/s3-compatibility.md");
@@ -18,6 +19,13 @@ pub(super) struct Row {
     /// For a supported operation: its action in a policy, and the right that a scoped key needs.
     pub(super) action: &'static str,
     pub(super) right: &'static str,
+}
+
+impl Row {
+    /// Whether the operation succeeds only in a bucket with object lock.
+    pub(super) fn needs_lock(&self) -> bool {
+        ["?legal-hold", "?object-lock", "?retention"].iter().any(|end| self.target.ends_with(end))
+    }
 }
 
 pub(super) fn rows() -> Vec<Row> {
@@ -61,12 +69,14 @@ fn send_row(row: &Row, client: &Client, upload: &str) -> Reply {
 pub(super) fn send_row_with(row: &Row, client: &Client, upload: &str, feature: &str) -> Reply {
     const EMPTY_ETAG: &str = "\"d41d8cd98f00b204e9800998ecf8427e\"";
     let (extra, element): (&[_], _) = match feature {
-        "" | "A source" | "A source with tags" => (&[], String::new()),
+        "" | "A source" | "A source with tags" | "The release of a hold" => (&[], String::new()),
         "A canned ACL" => (&[("x-amz-acl", "private")], String::new()),
         "A bucket-owner-* ACL" => (&[("x-amz-acl", "bucket-owner-full-control")], String::new()),
         "Tags" => (&[("x-amz-tagging", "a=b"), ("x-amz-tagging-directive", "REPLACE")], String::new()),
         "An ETag condition" => (&[("if-match", EMPTY_ETAG)], format!("<ETag>{EMPTY_ETAG}</ETag>")),
         "A version id" => (&[], "<VersionId>null</VersionId>".into()),
+        "A retention" => (&GOVERNANCE, String::new()),
+        "A legal hold" => (&[("x-amz-object-lock-legal-hold", "ON")], String::new()),
         other => panic!("no request has {other:?}"),
     };
     if row.name == "PostObject" {
@@ -82,6 +92,8 @@ pub(super) fn send_row_with(row: &Row, client: &Client, upload: &str, feature: &
     let copy_headers = [("x-amz-copy-source", &*source)];
     let delete = format!("<Delete><Object><Key>key</Key>{element}</Object></Delete>");
     let policy = denial(client.bucket.name(), "s3:PutObjectAcl", "nobody");
+    let retention = retention_document("GOVERNANCE", FAR_DATE);
+    let hold = hold_document(if feature == "The release of a hold" { "OFF" } else { "ON" });
     let (headers, body): (&[_], _) = match row.name {
         "CopyObject" | "UploadPartCopy" => (&copy_headers, ""),
         "GetObjectAttributes" => (&[("x-amz-object-attributes", "ETag")], ""),
@@ -90,6 +102,14 @@ pub(super) fn send_row_with(row: &Row, client: &Client, upload: &str, feature: &
         "PutBucketTagging" => (&[], "<Tagging><TagSet><Tag><Key>k</Key></Tag></TagSet></Tagging>"),
         "PutBucketLifecycle" | "PutBucketLifecycleConfiguration" => (&[], LIFECYCLE),
         "PutBucketPolicy" => (&[], &*policy),
+        // This leaves the bucket unversioned for the other rows.
+        "PutBucketVersioning" => (&[], "<VersioningConfiguration/>"),
+        "PutObjectLockConfiguration" => (
+            &[],
+            "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
+        ),
+        "PutObjectRetention" => (&[], &*retention),
+        "PutObjectLegalHold" => (&[], &*hold),
         "DeleteObjects" => (&[], &*delete),
         "PutObjectTagging" => (&[], "<Tagging><TagSet></TagSet></Tagging>"),
         "CompleteMultipartUpload" => (
@@ -115,8 +135,14 @@ fn every_s3_operation_responds_as_documented() {
             [200; 2]
         );
     }
-    cluster.cairn(&["chmod", "711", "/passage"]).ok();
-    cluster.cairn(&["admin", "s3-public", "public"]).ok();
+    for bucket in ["own-locked", "passage-locked", "public-locked"] {
+        let client = locked_bucket(&gateway, bucket, &ann);
+        assert_eq!(client.call("PUT", &format!("/{bucket}/key"), &GOVERNANCE, b"").status, 200);
+    }
+    for suffix in ["", "-locked"] {
+        cluster.cairn(&["chmod", "711", &format!("/passage{suffix}")]).ok();
+        cluster.cairn(&["admin", "s3-public", &format!("public{suffix}")]).ok();
+    }
     let owner = client_for("own", Some(&ann));
     let rows = rows();
     assert_eq!(rows.len(), 120);
@@ -140,7 +166,9 @@ fn every_s3_operation_responds_as_documented() {
                 send_row(setter, &client_for(bucket, Some(&ann)), "");
             }
         }
-        let send_as = |bucket: &str, key| send_row(row, &client_for(bucket, key), &upload);
+        let suffix = if row.needs_lock() { "-locked" } else { "" };
+        let send_as =
+            |bucket: &str, key| send_row(row, &client_for(&format!("{bucket}{suffix}"), key), &upload);
         let is_refusal = |reply: &Reply, status: u16| {
             reply.status == status || !row.is_supported && reply.code() == expected
         };

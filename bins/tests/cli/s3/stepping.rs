@@ -229,7 +229,7 @@ impl Stepped {
     }
 }
 
-/// Returns each supported operation, and then the variants that take other steps.
+/// Returns each operation of an unversioned bucket, and then the variants that take other steps.
 pub(super) fn requests() -> Vec<(&'static str, Prepare)> {
     fn put(fixture: &Stepped, target: &str, headers: &[(&str, &str)], length: usize) -> Vec<u8> {
         fixture.record(|client| client.call("PUT", target, headers, &vec![7; length]))
@@ -280,7 +280,7 @@ pub(super) fn requests() -> Vec<(&'static str, Prepare)> {
             delete(fixture, "/steps")
         }),
     ];
-    let names = rows().into_iter().filter(|row| row.is_supported).map(|row| row.name);
+    let names = rows().into_iter().filter(|row| row.is_supported && !row.needs_lock()).map(|row| row.name);
     let operations =
         names.map(|name| (name, Box::new(move |fixture: &Stepped| fixture.prepare_row(name)) as Prepare));
     operations.chain(variants.map(|(name, prepare)| (name, Box::new(prepare) as Prepare))).collect()
