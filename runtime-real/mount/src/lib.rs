@@ -144,7 +144,8 @@ pub enum MountError {
     #[error(
         "-o immutable needs a directory in a snapshot, and {0} is not in one. Create a snapshot and mount that:\n  \
         cairn snapshot create {quoted} NAME\n  \
-        cairn mount --path {snapshots}/NAME -o immutable DIR",
+        cairn mount --path {snapshots}/NAME -o immutable DIR\n\
+        Inside a standby, go through the standby's own .snapshot directory instead.",
         quoted = shell_word(.0),
         snapshots = shell_word(&format!("{}/.snapshot", .0.trim_end_matches('/')))
     )]

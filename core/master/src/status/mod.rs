@@ -117,6 +117,8 @@ impl Report<'_> {
             log_bytes: self.cx.log.stats().bytes,
             log_full: self.cx.log.is_full(),
             starting: !self.cx.grace_is_over() && !self.cluster.have_all_servers_reported(self.cx)
+                // Until then, the number of missing chunks is only an upper bound.
+                || self.cluster.locations.has_hints()
                 || !self.stripes.are_stripes_assessed(self.cluster),
             uptime_ms: self.cx.uptime().as_ms(),
             dead_after_ms: self.cx.config.dead_after_ms,

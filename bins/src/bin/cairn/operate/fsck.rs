@@ -59,11 +59,13 @@ pub(crate) async fn fsck(cluster: &Cluster, out: Output) -> Result<()> {
     }
     let unavailable = away(&status);
     let mut count = 0_u64;
+    let mut chunks = std::collections::BTreeSet::new();
     let mut missing = 0_u64;
     let mut scan = cluster.fsck();
     while let Some(findings) = scan.next_page().await? {
         for finding in findings {
-            count += 1;
+            // A shared chunk has a finding for each of its files.
+            count += u64::from(chunks.insert(finding.chunk));
             let problem = match finding.problem {
                 Problem::Missing if finding.class == Some(StorageClass::Scratch) => "lost-scratch",
                 Problem::Missing => {

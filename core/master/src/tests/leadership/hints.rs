@@ -176,6 +176,20 @@ fn hints_of_an_absent_server_direct_no_reader_and_expire() {
 }
 
 #[test]
+fn status_is_starting_while_hints_outlast_the_grace_period() {
+    let (mut rig, chunks) = leader_with(1);
+    rig.master.cx.config.startup_grace_ms = 1_000;
+    fail_over(&mut rig, None, &[1]);
+    rig.advance(900, &[1]);
+    report(&mut rig, 1, &sealed_on(1, &chunks));
+    rig.advance(200, &[1]);
+    assert!(rig.master.cluster.locations.has_hints() && rig.status().starting);
+    (0..8).for_each(|_| rig.advance(500, &[1]));
+    let status = rig.status();
+    assert_eq!((status.starting, status.missing, status.under_replicated), (false, 0, 1));
+}
+
+#[test]
 fn former_leader_forgets_the_replicas_of_chunks_that_are_not_in_the_catalog() {
     let (mut rig, chunks) = leader_with(1);
     rig.report_sealed(1, SealedChunk { chunk: ChunkId(77), ..chunks[0] });
