@@ -119,6 +119,7 @@ impl Catalog {
         if let Change::GrantTail { identity, file, .. } = change {
             self.clear_set_id_for_append(identity, *file, at);
             self.clear_capability(*file);
+            self.clear_version(*file);
         }
         if let (&Change::OpenStream { holder, term, .. }, MasterReply::Status(status)) = (change, &reply) {
             self.grant_lease(status.node, Lease { holder, term });

@@ -103,7 +103,7 @@ impl Catalog {
         match &node.kind {
             Kind::Directory(_) => {
                 self.namespace.require(identity, &node, READ, path.text())?;
-                let EntryPage { entries: mut page, more } = self.namespace.page(id, after, limit);
+                let EntryPage { entries: mut page, more } = self.namespace.page(identity, id, after, limit);
                 for status in &mut page {
                     redact_if_unreadable(identity, status);
                     self.show_published(identity, status);

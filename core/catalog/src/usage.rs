@@ -140,7 +140,7 @@ impl Catalog {
         after: Option<&str>,
         limit: usize,
     ) -> EntryPage<FileStatus> {
-        self.namespace.page(directory, after, limit)
+        self.namespace.page(&crate::as_root(), directory, after, limit)
     }
 
     /// Returns the top nodes of the trash entries that can be restored.

@@ -35,6 +35,7 @@ fn a_versioned_bucket_is_read_only_until_versioning_is_turned_off() {
         errno_of(fs::hard_link(&key, mount.path("link"))),
     ];
     assert_eq!(errors, [Errno::ROFS; 8]);
+    assert_eq!(rustix::fs::setxattr(&key, "user.a", b"1", rustix::fs::XattrFlags::empty()), Err(Errno::ROFS));
     for path in [&key, &mount.path("docs")] {
         assert_eq!(rustix::fs::listxattr(path, &mut [0; 64]), Ok(0));
     }

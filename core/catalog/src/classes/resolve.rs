@@ -146,7 +146,9 @@ impl Catalog {
         let (source, keeping) = self.with_floor_of_moves(name, default)?;
         match name.bucket {
             Some(_) if keeping.class == StorageClass::Scratch => None,
-            Some(bucket) if bucket.has_object_lock => Some((source, max_setting(keeping, default))),
+            Some(bucket) if bucket.has_object_lock => {
+                Some((source, ClassSetting { replicas: keeping.replicas.max(default.replicas), ..keeping }))
+            }
             _ => Some((source, keeping)),
         }
     }

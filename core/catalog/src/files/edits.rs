@@ -271,6 +271,7 @@ impl Catalog {
         let added: u64 = new.iter().map(|extent| extent.span).sum();
         node.mode = self.mode_after_write(identity, &node).unwrap_or(node.mode);
         self.clear_capability(id);
+        self.clear_version(id);
         // A file that only grows keeps its content id.
         if from < to
             && let Kind::File(file) = &mut node.kind

@@ -85,8 +85,11 @@ impl Catalog {
         if !is_in_place {
             let args = RenameArgs { from, to, replace: true, retention: Retention::restorable(undelete_ms) };
             moved = Some(Box::new(self.prepare_rename(identity, args)?));
-        } else if !self.namespace.owns(identity, &source_node) {
-            self.namespace.require(identity, &source_node, WRITE, from)?;
+        } else {
+            if !self.namespace.owns(identity, &source_node) {
+                self.namespace.require(identity, &source_node, WRITE, from)?;
+            }
+            self.check_version_metadata(identity, node, notes)?;
         }
         Ok(Plan::Publish(Publish { node, moved, path: to, notes, by: identity, mode: None, version: None }))
     }

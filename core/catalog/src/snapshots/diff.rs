@@ -196,7 +196,8 @@ impl Diff {
         }
         let mut directory_path = directories.get(&at).cloned().flatten();
         for (id, node) in ancestors.into_iter().rev() {
-            directory_path = directory_path.map(|parent_path| {
+            let is_hidden = namespace.hides_entry(&self.identity, node.parent, &node.name);
+            directory_path = directory_path.filter(|_| !is_hidden).map(|parent_path| {
                 let path: Arc<str> = format!("{}{}/", parent_path.path, node.name).into();
                 let is_unlistable = namespace.require(&self.identity, &node, READ | EXECUTE, "").is_err();
                 DirectoryPath {
@@ -211,7 +212,10 @@ impl Diff {
 
     /// Returns a node and the location of its directory in one version, if that is inside the compared tree.
     fn entry_in(&mut self, side: usize, name: FileId) -> Option<Entry> {
-        let node = self.sides[side].namespace.node(name)?;
+        let namespace = &self.sides[side].namespace;
+        let node = namespace
+            .node(name)
+            .filter(|node| !namespace.hides_entry(&self.identity, node.parent, &node.name))?;
         let directory = self.directory(side, node.parent)?;
         Some(Entry { node, directory })
     }

@@ -267,7 +267,7 @@ impl Catalog {
             }
             SnapshotTarget::Found { number, namespace, id, node } if node.directory().is_some() => {
                 namespace.require(identity, &node, READ, path)?;
-                let mut page = namespace.page(id, after, limit);
+                let mut page = namespace.page(identity, id, after, limit);
                 page.entries.iter_mut().for_each(|status| self.to_snapshot_ids(number, status));
                 page
             }

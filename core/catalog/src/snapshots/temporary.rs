@@ -9,9 +9,11 @@ use super::{Ledger, TakenBy};
 use crate::Catalog;
 use crate::apply::Plan;
 use crate::changes::{DeleteScope, Discard, Retention};
+use crate::command::Change;
 use crate::names::path::Path;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
+use cairn_core_types::levels;
 use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixMs;
 
@@ -80,6 +82,12 @@ impl Catalog {
             return;
         };
         snapshot.into_iter().for_each(|number| self.commit_drop_snapshot(number));
+        // The path may have become part of a standby or a versioned bucket, or the client may have named one.
+        let delete =
+            Change::Delete { identity: by.clone(), path: copy.clone(), recursive: true, undelete_ms: 0 };
+        if self.has_level(levels::VERSIONING) && self.check(&delete).is_err() {
+            return;
+        }
         // A node that is older than the pack cannot be its client's copy.
         if let Ok(Plan::Delete(discard)) = self.prepare_delete(&by, &copy, DeleteScope::Tree, 0)
             && discard.node > pack

@@ -211,3 +211,20 @@ fn changed_nodes_are_listed_with_their_paths_in_both_snapshots() {
     ];
     assert_eq!(lines, expected);
 }
+
+#[test]
+fn the_end_of_a_copy_does_not_delete_what_it_has_named_in_a_standby() {
+    let (mut fixture, mirror) = updating();
+    let pack = fixture.pack("ann");
+    let identity = caller("ann");
+    fixture.ok(Change::BorrowSnapshot {
+        identity,
+        path: "/other".into(),
+        name: "s".into(),
+        pack,
+        copy: "/d/b/c".into(),
+    });
+    fixture.ok(make_directory(&mirror, "/d/b/c"));
+    fixture.ok(end_pack(pack));
+    fixture.ok(commit(&mirror, 3));
+}

@@ -93,6 +93,13 @@ impl Catalog {
         self.namespace.journal.note(file, NodeChange::AttributesSet);
     }
 
+    /// Removes the id of a file that changes after it has left its bucket, so that no id names other data.
+    pub(crate) fn clear_version(&mut self, file: FileId) {
+        if self.buckets.is_used() && self.namespace.stored_version(file).is_some() {
+            self.store_version(file, None);
+        }
+    }
+
     pub(super) fn store_deadline(&mut self, file: FileId, deadline: Option<UnixMs>) {
         let key = xattr_key(file, DEADLINE_XATTR);
         match deadline {

@@ -2,16 +2,22 @@
 //! binds root too.
 
 use alloc::format;
+use alloc::string::String;
 
 use crate::Catalog;
 use crate::command::{Change, Touch};
 use crate::names::namespace::Mark;
 use crate::names::path::Path;
 use crate::names::permission::as_root;
+use crate::tree::number::key;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::{HISTORY_DIRECTORY, Identity, StandbyAction, is_reserved_key};
+use cairn_core_types::message::{
+    HISTORY_DIRECTORY, Identity, StandbyAction, fixed_metadata, is_reserved_key,
+};
 use cairn_core_types::reached;
+
+const SEARCH_BY_NON_OWNERS: u16 = 0o011;
 
 /// What a change does to the nodes that it touches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +30,8 @@ enum Effect {
     /// It deletes the entry at a path.
     Deletion,
     Demotion,
+    /// It restores a snapshot, which would also reset a bucket's state.
+    Rollback,
     /// It moves, replaces or creates entries, but leaves the other names of their files alone.
     Names,
     Anything,
@@ -58,6 +66,7 @@ impl Effect {
             Change::Delete { .. } | Change::DeleteWithSnapshots { .. } | Change::Unlink { .. } => {
                 Effect::Deletion
             }
+            Change::RestoreSnapshot { .. } => Effect::Rollback,
             Change::Standby { action: StandbyAction::Demote, .. } => Effect::Demotion,
             Change::Rename { .. }
             | Change::Move { .. }
@@ -89,8 +98,39 @@ impl Catalog {
             }
             _ => change.for_each_touch(&mut check),
         }
-        violated
-            .map_or(Ok(()), |bucket| Err(self.versioned_error(change.user().unwrap_or(&as_root()), bucket)))
+        match violated {
+            Some(bucket)
+                if effect == Effect::Demotion
+                    && self.is_below(bucket, self.deepest_at(change.paths()[0]).node) =>
+            {
+                let name = self.visible_name_of(change.user().unwrap_or(&as_root()), bucket);
+                Err(MasterError::versioned(format!(
+                    "{name} has object lock, so mirror into a new directory instead"
+                )))
+            }
+            Some(bucket) => Err(self.versioned_error(change.user().unwrap_or(&as_root()), bucket)),
+            None if effect == Effect::Deletion => self.check_shields_no_history(change.paths()[0]),
+            None => Ok(()),
+        }
+    }
+
+    /// Keeps a directory that is less open than a new one would be, for as long as its keys have a history. A
+    /// version that becomes current again would otherwise be exposed.
+    fn check_shields_no_history(&self, path: &str) -> Result<(), MasterError> {
+        let shields = || {
+            let id = self.node_at(path)?;
+            let bucket = self.bucket_above(id).filter(|bucket| *bucket != id)?;
+            self.namespace.history_of(bucket, &self.namespace.path_below(bucket, id)?[1..])?;
+            let node = self.namespace.node(id)?;
+            let parent = self.namespace.node(node.parent)?;
+            let usual_mode = parent.acls.default.map_or(parent.mode, |(mode, _)| mode);
+            Some(node.directory()?.entries > 0 || usual_mode & !node.mode & SEARCH_BY_NON_OWNERS != 0)
+        };
+        if shields() == Some(true) {
+            Err(MasterError::NotEmpty(path.trim_start_matches('\0').into()))
+        } else {
+            Ok(())
+        }
     }
 
     fn bucket_violated_by(&self, touch: Touch<'_>, effect: Effect) -> Option<FileId> {
@@ -119,13 +159,13 @@ impl Catalog {
         }
         let takes_tree = match effect {
             Effect::Harmless | Effect::Attributes | Effect::Times => false,
-            Effect::Deletion | Effect::Demotion => true,
+            Effect::Deletion | Effect::Demotion | Effect::Rollback => true,
             Effect::Names | Effect::Anything => matches!(touch, Touch::TreeAt(_)),
         };
         let is_inside = self.bucket_above(node).is_some_and(|bucket| bucket != node);
         match effect {
             _ if takes_tree && !is_inside && self.namespace.is_directory(node) => {
-                self.bucket_with_files_below(node, effect)
+                self.protected_bucket_below(node, effect)
             }
             Effect::Deletion | Effect::Names if !is_inside => None,
             _ => self.bucket_violated_at(self.namespace.link_target(node), effect),
@@ -144,16 +184,16 @@ impl Catalog {
                 Effect::Harmless | Effect::Attributes => true,
                 Effect::Times => is_directory,
                 Effect::Deletion => is_directory && node.weight().files == 0,
-                Effect::Demotion | Effect::Names | Effect::Anything => false,
+                Effect::Demotion | Effect::Rollback | Effect::Names | Effect::Anything => false,
             };
             (!is_allowed).then_some(bucket)
         })
     }
 
-    fn bucket_with_files_below(&self, top: FileId, effect: Effect) -> Option<FileId> {
+    fn protected_bucket_below(&self, top: FileId, effect: Effect) -> Option<FileId> {
         self.namespace.marked_below(top, Mark::Bucket).find(|bucket| {
             let has_lock = || self.bucket_state(*bucket).is_some_and(|state| state.has_object_lock);
-            self.namespace.existing_node(*bucket).weight().files > 0
+            (effect == Effect::Rollback || self.namespace.existing_node(*bucket).weight().files > 0)
                 && !self.is_in_working_tree(*bucket)
                 && (effect != Effect::Demotion || has_lock())
         })
@@ -181,6 +221,25 @@ impl Catalog {
         let bucket =
             (!self.buckets.is_empty()).then(|| self.bucket_violated_at(id, Effect::Anything)).flatten();
         bucket.map_or(Ok(()), |bucket| Err(self.versioned_error(identity, bucket)))
+    }
+
+    /// Rejects new object metadata for a version, unless its fixed part stays. That may hold the key to the
+    /// version's data.
+    pub(crate) fn check_version_metadata(
+        &self,
+        identity: &Identity,
+        file: FileId,
+        notes: &str,
+    ) -> Result<(), MasterError> {
+        if self.buckets.is_empty() || self.namespace.is_directory(file) {
+            return Ok(());
+        }
+        let old = String::from_utf8_lossy(self.namespace.metadata.get(&key(file.0)).unwrap_or_default());
+        if fixed_metadata(&old) == fixed_metadata(notes) {
+            Ok(())
+        } else {
+            self.check_not_versioned(identity, file)
+        }
     }
 
     /// Rejects a change of the entry at `path` in a versioned bucket, whether or not it exists.

@@ -2,12 +2,10 @@
 
 use alloc::format;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use crate::changes::{Discard, Retention};
 use crate::names::namespace::{EntrySlot, Namespace};
-use crate::names::node::{Directory, Kind};
 use crate::names::path::Path;
 use crate::names::permission::as_root;
 use crate::quotas::growth::Growth;
@@ -22,6 +20,8 @@ use cairn_core_types::time::UnixMs;
 use cairn_core_types::{invariant, reached};
 
 const HISTORY_MODE: u16 = 0o700;
+/// Each component of a key may cost a directory, and one record changes up to 1,000 keys.
+const MAX_KEY_DEPTH: usize = 100;
 /// How long a request by id finds a file that has moved into the history (V9).
 const FORMER_PATH_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -190,6 +190,9 @@ impl Catalog {
         if is_reserved_key(key.name) {
             return Err(MasterError::invalid_path(String::new(), PathProblem::ReservedForHistory));
         }
+        if key.name.split('/').count() > MAX_KEY_DEPTH {
+            return Err(MasterError::invalid_path(String::new(), PathProblem::TooDeepForHistory));
+        }
         let added_bytes = HISTORY_DIRECTORY.len() + VersionId(1).file_name().len() + 2;
         if key.path.len() + added_bytes > MAX_PATH_BYTES {
             return Err(MasterError::invalid_path(String::new(), PathProblem::PathTooLong));
@@ -255,14 +258,15 @@ impl Catalog {
 
     /// Returns the place of a version in the history, after creating the missing directories.
     pub(super) fn history_slot(&mut self, key: Key<'_>, id: VersionId, at: UnixMs) -> EntrySlot {
-        let mut directory = key.bucket;
-        for name in history_names(key.name) {
-            directory = self.namespace.entry(directory, name).unwrap_or_else(|| {
-                let attributes = self.attributes(&as_root(), HISTORY_MODE);
-                let slot = EntrySlot::vacant(directory, Arc::from(name));
-                self.namespace.create(slot, attributes, Kind::Directory(Directory::default()), at)
-            });
+        let names = Vec::from_iter(history_names(key.name));
+        let mut missing = &names[..];
+        let mut deepest = key.bucket;
+        while let Some(next) = missing.first().and_then(|name| self.namespace.entry(deepest, name)) {
+            deepest = next;
+            missing = &missing[1..];
         }
+        let attributes = self.attributes(&as_root(), HISTORY_MODE);
+        let directory = self.namespace.create_directories(deepest, missing, attributes, at);
         EntrySlot::vacant(directory, id.file_name().into())
     }
 
@@ -282,27 +286,25 @@ impl Catalog {
     /// Moves a version to the trash as an ordinary file.
     pub(super) fn discard_version(&mut self, key: Key<'_>, stored: Stored, at: UnixMs) {
         let directory = self.namespace.existing_node(stored.entry).parent;
+        // Whoever deletes a file may restore it, but a writer of the key need not have access to its history.
+        let root = as_root();
+        let by = if self.is_in_history(directory) { &root } else { key.by };
         let retention = if stored.version.is_marker {
             Retention::while_open(0)
         } else {
             Retention::restorable(key.undelete_ms)
         };
-        self.commit_discard(
-            &Discard { node: stored.entry, path: key.path.into(), by: key.by, retention },
-            at,
-        );
+        self.commit_discard(&Discard { node: stored.entry, path: key.path.into(), by, retention }, at);
         self.store_version(stored.entry, None);
         self.prune_history(key, directory, at);
     }
 
     /// Frees the history directories at and above `directory` that hold no version.
     pub(super) fn prune_history(&mut self, key: Key<'_>, directory: FileId, at: UnixMs) {
-        let is_unused = |id: &FileId| {
-            *id != key.bucket
-                && self.namespace.existing_node(*id).weight().files == 0
-                && self.is_in_history(*id)
-        };
-        if let Some(top) = self.ancestry(directory).take_while(is_unused).last() {
+        let is_unused =
+            |id: &FileId| *id != key.bucket && self.namespace.existing_node(*id).weight().files == 0;
+        let top = self.ancestry(directory).take_while(is_unused).last();
+        if let Some(top) = top.filter(|top| self.is_in_history(*top)) {
             let retention = Retention::while_open(0);
             self.commit_discard(&Discard { node: top, path: key.path.into(), by: &as_root(), retention }, at);
         }

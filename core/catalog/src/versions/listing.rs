@@ -9,6 +9,7 @@ use super::history::{KeyVersions, Stored};
 use crate::Catalog;
 use crate::names::namespace::{Mark, Namespace};
 use crate::names::path::Path;
+use crate::names::permission::{EXECUTE, READ};
 use crate::read::PAGE;
 use crate::snapshots::lookup::Located;
 use cairn_core_types::error::MasterError;
@@ -165,6 +166,9 @@ impl Catalog {
     pub fn history_usage(&self, identity: &Identity, path: &str) -> Result<Usage, MasterError> {
         let top = self.locate(identity, &Path::parse(path)?)?;
         let namespace = top.namespace;
+        if namespace.versioning_of(top.id).is_some() {
+            namespace.require(identity, &top.node, READ | EXECUTE, path)?;
+        }
         let mut total = Usage::default();
         // A snapshot has no index, so the live one stands in for it.
         for bucket in self.namespace.marked_below(top.id, Mark::Bucket) {

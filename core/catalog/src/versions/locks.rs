@@ -102,9 +102,9 @@ impl Catalog {
             Some(stored) if stored.version.is_marker => {
                 Err(MasterError::InvalidArgument("a delete marker cannot be locked".into()))
             }
-            Some(stored) if self.namespace.link_target(stored.entry) != stored.entry => {
+            Some(stored) if self.namespace.existing_node(stored.entry).file().is_none() => {
                 Err(MasterError::InvalidArgument(
-                    "a file with hard links cannot be locked; copy it onto its key first".into(),
+                    "a link, or a file with hard links, cannot be locked; copy it onto its key first".into(),
                 ))
             }
             _ => Ok(stored),

@@ -8,7 +8,9 @@ use alloc::vec::Vec;
 use super::{Mirror, MirrorError, Result};
 use crate::Caller;
 use cairn_core_types::id::{ClusterId, FileId};
-use cairn_core_types::message::{INITIAL_SNAPSHOT, MAX_STANDBY_SOURCES, StandbyStatus};
+use cairn_core_types::message::{
+    HISTORY_DIRECTORY, INITIAL_SNAPSHOT, MAX_STANDBY_SOURCES, StandbyStatus, VersionId,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
@@ -46,17 +48,34 @@ pub(super) fn relative<'a>(top: &str, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(top.trim_end_matches('/')).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+fn ancestors_of(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').skip(1).map(|(end, _)| &path[..end])
+}
+
 impl Scope<'_> {
     /// Whether the entry at `path` is left out, given that its directory is not.
     pub(super) fn excludes_entry(&self, path: &str, kind: EntryKind) -> bool {
-        self.left_out.contains(path)
-            || self.patterns.is_some_and(|patterns| (patterns.matches)(path, kind == EntryKind::Directory))
+        match path.split_once(&format!("/{HISTORY_DIRECTORY}")) {
+            // A bucket's history is left out exactly where its keys are.
+            Some((_, "")) => false,
+            Some((bucket, rest)) if rest.starts_with('/') => {
+                let (above, name) = rest.rsplit_once('/').unwrap_or_default();
+                let key = if VersionId::of_file_name(name).is_some() { above } else { rest };
+                let key = format!("{bucket}{key}");
+                ancestors_of(&key).any(|ancestor| self.matches(ancestor, EntryKind::Directory))
+                    || self.matches(&key, EntryKind::Other) && self.matches(&key, kind)
+            }
+            _ => self.left_out.contains(path) || self.matches(path, kind),
+        }
     }
 
     pub(super) fn excludes(&self, path: &str, kind: EntryKind) -> bool {
-        let mut ancestors = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]);
-        ancestors.any(|ancestor| self.excludes_entry(ancestor, EntryKind::Directory))
+        ancestors_of(path).any(|ancestor| self.excludes_entry(ancestor, EntryKind::Directory))
             || self.excludes_entry(path, kind)
+    }
+
+    fn matches(&self, path: &str, kind: EntryKind) -> bool {
+        self.patterns.is_some_and(|patterns| (patterns.matches)(path, kind == EntryKind::Directory))
     }
 
     /// Returns a digest of what is left out, which is 0 if nothing is.
@@ -134,6 +153,17 @@ mod tests {
             is_unfilled: false,
             sources: Vec::from([source]),
         }
+    }
+
+    #[test]
+    fn patterns_apply_to_the_history_of_a_key_as_to_the_key() {
+        let matches = |path: &str, is_directory| path == "/b/logs" && is_directory || path.contains("/.");
+        let texts = BTreeSet::new();
+        let scope =
+            Scope { patterns: Some(Patterns { texts: &texts, matches: &matches }), ..Scope::default() };
+        let is_left_out =
+            |key| scope.excludes(&format!("/b/.cairn-versions/{key}/.cairn-version-null"), EntryKind::Other);
+        assert_eq!(["k", "logs", "logs/a", ".hidden"].map(is_left_out), [false, false, true, true]);
     }
 
     #[test]

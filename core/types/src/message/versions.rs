@@ -28,6 +28,11 @@ pub fn is_reserved_key(key: &str) -> bool {
     key.split('/').any(|name| name == HISTORY_DIRECTORY || name.starts_with(VERSION_FILE_PREFIX))
 }
 
+/// Returns the part of a version's object metadata that cannot change: its first line.
+pub fn fixed_metadata(notes: &str) -> &str {
+    notes.split_once('\n').map_or(notes, |(first, _)| first)
+}
+
 /// Identifies one version of a key. Later versions have higher numbers, but their texts sort first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct VersionId(pub u64);

@@ -174,7 +174,9 @@ impl FileSystem {
             }
             Ok(_) => Ok(()),
             Err(error) if is_missing(&error) && !is_gone(&error, file) => Err(Errno::ENODATA),
-            Err(ClientError::Master(MasterError::InvalidArgument(_))) => Err(Errno::ENOSPC),
+            Err(ClientError::Master(error @ MasterError::InvalidArgument(_))) if error.reason().is_none() => {
+                Err(Errno::ENOSPC)
+            }
             Err(error) => Err(self.errno_for(context, &error, &[file])),
         }
     }

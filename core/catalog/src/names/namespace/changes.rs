@@ -82,10 +82,35 @@ impl Namespace {
         kind: Kind,
         at: UnixMs,
     ) -> FileId {
-        let id = self.next;
-        self.next = FileId(id.0 + 1);
-        let Attributes { owner, group, mode, acls } = attributes;
+        let id = self.create_detached(attributes, kind, at);
+        self.attach(id, slot.parent, slot.name, at);
+        id
+    }
 
+    /// Creates nested directories that feeds do not report, and returns the innermost. They are built from the
+    /// inside out, so the ancestors are updated only once.
+    pub(crate) fn create_directories(
+        &mut self,
+        parent: FileId,
+        names: &[&str],
+        attributes: Attributes,
+        at: UnixMs,
+    ) -> FileId {
+        let journal = core::mem::take(&mut self.journal);
+        let mut ids = Vec::from([parent]);
+        ids.extend(
+            names.iter().map(|_| self.create_detached(attributes, Kind::Directory(Directory::default()), at)),
+        );
+        for (index, name) in names.iter().enumerate().rev() {
+            self.attach(ids[index + 1], ids[index], Arc::from(*name), at);
+        }
+        self.journal = journal;
+        ids[names.len()]
+    }
+
+    fn create_detached(&mut self, attributes: Attributes, kind: Kind, at: UnixMs) -> FileId {
+        let id = self.reserve(1);
+        let Attributes { owner, group, mode, acls } = attributes;
         let node = Node {
             parent: NOWHERE,
             name: Arc::from(""),
@@ -99,7 +124,6 @@ impl Namespace {
             link_count: None,
         };
         self.put(id, &node);
-        self.attach(id, slot.parent, slot.name, at);
         id
     }
 

@@ -2,13 +2,14 @@
 
 use super::{NOWHERE, Namespace, ROOT};
 use crate::names::node::{Kind, Node};
+use crate::names::permission::is_root;
 use crate::tree::number::{key, take_key};
 use crate::tree::{Cursor, Tree};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use cairn_core_types::id::FileId;
-use cairn_core_types::message::FileStatus;
+use cairn_core_types::message::{FileStatus, HISTORY_DIRECTORY, Identity};
 use cairn_core_types::page::EntryPage;
 
 impl Namespace {
@@ -76,11 +77,24 @@ impl Namespace {
         })
     }
 
+    /// Only root sees the history of a bucket, at which the recursive reads of other users would fail.
+    pub(crate) fn hides_entry(&self, identity: &Identity, directory: FileId, name: &str) -> bool {
+        name == HISTORY_DIRECTORY && !is_root(identity) && self.versioning_of(directory).is_some()
+    }
+
     /// Returns one page of a directory's entries after the name `after`.
-    pub(crate) fn page(&self, directory: FileId, after: Option<&str>, limit: usize) -> EntryPage<FileStatus> {
+    pub(crate) fn page(
+        &self,
+        identity: &Identity,
+        directory: FileId,
+        after: Option<&str>,
+        limit: usize,
+    ) -> EntryPage<FileStatus> {
         // Appending a NUL byte gives the smallest key after a name.
         let from = after.map_or_else(String::new, |after| alloc::format!("{after}\0"));
-        let mut rest = self.named_entries(directory, &from);
+        let mut rest = self
+            .named_entries(directory, &from)
+            .filter(|(name, _)| !self.hides_entry(identity, directory, name));
         let mut nodes = NodeCursor { nodes: &self.nodes, cursor: self.nodes.from(&[]), next: 0 };
         let mut page = Vec::new();
         for (name, id) in rest.by_ref().take(limit) {

@@ -47,6 +47,8 @@ fn no_class_weakens_a_locked_version() {
             standard(replicas)
         );
     }
+    fixture.ok(set_cold("/b/k", 0, true));
+    assert_eq!(fixture.catalog.class_of(fixture.id_of("/b/k")), StorageClass::Cold);
 }
 
 #[test]
@@ -129,4 +131,15 @@ fn a_standby_takes_the_attributes_and_its_locks_bind_from_promotion() {
     target.ok(chmod("root", "/b", 0o777));
     assert_eq!(reason_of(target.change_key("root", "k", removal(version))), Some(Reason::VersionLocked));
     assert!(target.put_version("k", 2) > version, "although this cluster's clock is behind");
+}
+
+#[test]
+fn the_owner_compares_snapshots_without_the_history() {
+    let mut fixture = bucket();
+    fixture.put_version("k", 1);
+    fixture.ok(snapshot("ann", "/b", "s"));
+    fixture.put_version("k", 2);
+    let mut diff = fixture.catalog.diff(&caller("ann"), "/b", "s", None).unwrap();
+    assert_eq!(diff.step(100_000), Ok(true));
+    assert_eq!(Vec::from_iter(diff.finish().into_iter().map(|difference| difference.path)), ["k"]);
 }

@@ -43,6 +43,7 @@ fn root_cannot_alter_or_hide_a_version() {
         changes.extend([
             unlink("root", path, false),
             begin("root", path, true),
+            publish("root", path, path, Replaces::Anything, "other metadata"),
             rename("root", "/staging/other", path, true),
             publish("root", "/staging/other", path, Replaces::Anything, ""),
             concat("root", &["/staging/other"], path, true),
@@ -75,7 +76,7 @@ fn root_cannot_alter_or_hide_a_version() {
 
     for path in ["/b/d/k", &old] {
         fixture.ok(chmod("root", path, 0o600));
-        fixture.ok(publish("root", path, path, Replaces::Anything, "tags"));
+        fixture.ok(publish("root", path, path, Replaces::Anything, "\ntags"));
         fixture.ok(concat("root", &[path], "/staging/copy", true));
     }
 }
@@ -106,6 +107,8 @@ fn buckets_do_not_nest_and_only_an_empty_one_moves() {
         fixture.refused_for("or is inside one", set_versioning(path, VersioningAction::Enable));
     }
     fixture.ok(rename("ann", "/top/new", "/b", false));
+    fixture.ok(snapshot("ann", "/b", "empty"));
+    fixture.refused_for("only S3 requests", restore_snapshot("ann", "/b", "empty", "kept"));
     fixture.put_version("k", 1);
     fixture.refused_for("only S3 requests", rename("ann", "/b", "/top/new", false));
     fixture.ok(demote("/b"));
@@ -130,4 +133,37 @@ fn versioning_is_not_enabled_under_a_writer() {
     assert_eq!(enable(&mut fixture), Err(Some(Reason::VersioningState)));
     fixture.ok(end_pack(holder));
     assert_eq!(enable(&mut fixture), Ok(()));
+}
+
+#[test]
+fn the_end_of_a_copy_does_not_delete_the_version_that_it_has_named() {
+    for copy in ["/b/k", "/b/.cairn-versions"] {
+        let mut fixture = locked_bucket();
+        let pack = fixture.pack("root");
+        let identity = caller("root");
+        fixture.ok(Change::BorrowSnapshot {
+            identity,
+            path: "/staging".into(),
+            name: "s".into(),
+            pack,
+            copy: copy.into(),
+        });
+        fixture.put_version("k", 1);
+        fixture.put_version("k", 2);
+        fixture.ok(Change::EndPack { identity: caller("root"), pack });
+        assert_eq!(fixture.versions(""), ["k 2 latest", "k 1"]);
+    }
+}
+
+#[test]
+fn a_private_directory_stays_while_its_keys_have_a_history() {
+    let mut fixture = bucket();
+    fixture.directories(&["/b/d", "/b/d/private"]);
+    fixture.ok(chmod("ann", "/b/d/private", 0o700));
+    let versions = [fixture.put_version("d/private/k", 1), fixture.mark_deleted("d/private/k")];
+    for change in [delete("ann", "/b/d/private", false), delete("ann", "/b/d", true)] {
+        fixture.refused_for("not empty", change);
+    }
+    versions.into_iter().for_each(|version| _ = fixture.change_version_ok("d/private/k", removal(version)));
+    fixture.ok(delete("ann", "/b/d", true));
 }

@@ -235,7 +235,7 @@ fn markers_need_write_permission_and_other_changes_need_root() {
             "{outcome:?}"
         );
     }
-    for key in [".cairn-versions", "a/.cairn-version-null", "", "a/../k"] {
+    for key in [".cairn-versions", "a/.cairn-version-null", "", "a/../k", &["a"; 101].join("/")] {
         let outcome = fixture.change_key("ann", key, delete);
         assert!(matches!(outcome, VersionOutcome::Refused(MasterError::InvalidPath { .. })), "{outcome:?}");
     }
@@ -253,7 +253,24 @@ fn turning_versioning_off_moves_the_history_to_the_trash() {
     assert_eq!(fixture.catalog.history_usage(&caller("ann"), "/").unwrap().bytes, 0);
     assert_eq!(fixture.trash_of("root").len(), 1);
     fixture.ok(rename("ann", "/b/k", "/b/moved", false));
+    let pack = fixture.pack("ann");
+    fixture.edit("ann", pack, vec![Edit::Cut { file: fixture.id_of("/b/moved"), length: 1 }]);
     fixture.ok(set_versioning("/b", VersioningAction::Enable));
     fixture.put_version("moved", 3);
-    assert_eq!(fixture.versions(""), ["moved 3 latest", "moved 2"]);
+    assert_eq!(fixture.versions(""), ["moved 3 latest", "moved 1 null"]);
+}
+
+#[test]
+fn other_users_neither_list_the_history_nor_get_at_it_through_the_trash() {
+    let mut fixture = Fixture::with_directories(&["/b", "/staging"]);
+    fixture.put("ann", "/b/k", 1, false);
+    fixture.ok(chmod("ann", "/b", 0o777));
+    fixture.ok(set_versioning("/b", VersioningAction::Enable));
+    fixture.put_version("k", 2);
+    let first = |user| fixture.catalog.list(&caller(user), "/b", None, 1).unwrap().entries.remove(0).path;
+    assert_eq!([first("ann"), first("root")], ["k", ".cairn-versions"]);
+    fixture.ok(set_versioning("/b", VersioningAction::Suspend));
+    fixture.change_key("bob", "k", VersionAction::Delete { only: None });
+    assert_eq!(fixture.versions(""), ["k marker null latest", "k 2"]);
+    assert_eq!([fixture.trash_of("ann").len(), fixture.trash_of("bob").len()], [1, 0]);
 }
