@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use axum::http::{HeaderName, HeaderValue};
 use cairn_client::{FileStatus, ObjectLock};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
+use cairn_core_types::message::fixed_metadata;
 use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
@@ -144,7 +145,13 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl ObjectMetadata {
     /// Parses a file's object metadata, and drops the hashes and part sizes if the file's length has changed.
     pub(crate) fn of(status: &FileStatus) -> ObjectMetadata {
-        let mut metadata: ObjectMetadata = serde_json::from_str(&status.notes).unwrap_or_default();
+        let with_later_tags = |_| {
+            let (fixed, tags) = status.notes.split_once('\n').unwrap_or_default();
+            let tags = serde_json::from_str(tags).unwrap_or_default();
+            ObjectMetadata { tags, ..serde_json::from_str(fixed).unwrap_or_default() }
+        };
+        let mut metadata: ObjectMetadata =
+            serde_json::from_str(&status.notes).unwrap_or_else(with_later_tags);
         if !status.directory && metadata.length != status.length {
             (metadata.etag, metadata.checksum, metadata.parts) = Default::default();
         }
@@ -177,15 +184,24 @@ impl ObjectMetadata {
         {
             return Err(s3_error!(InvalidArgument, "{invalid:?} is not valid in an HTTP header"));
         }
-        let text = self.text();
-        if text.len() > MAX_OBJECT_METADATA_BYTES {
-            return Err(s3_error!(
-                MetadataTooLarge,
-                "headers, metadata and tags must not exceed {MAX_OBJECT_METADATA_BYTES} bytes in total"
-            ));
-        }
-        Ok(text)
+        check_size(self.text())
     }
+
+    /// Serializes new tags for a version. They follow its first line, which the master keeps from changing.
+    pub(crate) fn retagged_version(&self, status: &FileStatus) -> S3Result<String> {
+        let tags = serde_json::to_string(&self.tags).unwrap_or_default();
+        check_size(format!("{}\n{tags}", fixed_metadata(&status.notes)))
+    }
+}
+
+fn check_size(text: String) -> S3Result<String> {
+    if text.len() > MAX_OBJECT_METADATA_BYTES {
+        return Err(s3_error!(
+            MetadataTooLarge,
+            "headers, metadata and tags must not exceed {MAX_OBJECT_METADATA_BYTES} bytes in total"
+        ));
+    }
+    Ok(text)
 }
 
 /// Returns a file's ETag. For a file written through another interface, it is not a hash of the content,

@@ -3,7 +3,9 @@
 //! Every key either maps to a path from which it can be recovered exactly, or is rejected. A name that is
 //! not UTF-8, or has a control character, appears in a key in the escaped form of [`cairn_core_types::name`].
 
+use cairn_client::FileStatus;
 use cairn_core_types::config::MAX_NAME_BYTES;
+use cairn_core_types::message::HISTORY_DIRECTORY;
 use cairn_core_types::name;
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -40,7 +42,13 @@ impl ObjectPath {
 
     /// Whether the key has a history if its bucket is versioned.
     pub(crate) fn can_have_versions(&self) -> bool {
-        !self.is_directory && !is_in_snapshot(self.key())
+        !self.is_directory
+    }
+
+    /// Whether the file that was found at this key is a snapshot's. A directory can also have a real entry of
+    /// that name.
+    pub(crate) fn leads_into_snapshot(&self, status: &FileStatus) -> bool {
+        is_in_snapshot(self.key()) && !status.write_access.is_read_only
     }
 }
 
@@ -92,6 +100,11 @@ impl Root {
 /// Whether a key or a prefix leads through a directory's snapshots.
 pub(crate) fn is_in_snapshot(key: &str) -> bool {
     key.split_inclusive('/').any(|name| name == SNAPSHOTS)
+}
+
+/// Whether a key or a prefix leads into the history, if its bucket is versioned.
+pub(crate) fn is_in_history(key: &str) -> bool {
+    key.split('/').next() == Some(HISTORY_DIRECTORY)
 }
 
 /// Whether a valid key can start with `directories`, a sequence of names that each end with a slash.

@@ -139,3 +139,16 @@ fn mirror_carries_history_and_locks_to_a_promoted_standby() {
     assert!(put_version(&target, "/docs/d/key", b"promoted") > newest);
     assert_eq!(target.json(&["admin", "s3-versioning", "docs"])["history_files"], 3);
 }
+
+#[test]
+fn root_removes_a_file_that_no_key_can_name() {
+    let dev = Dev::start();
+    let directory = format!("{}/", "n".repeat(250)).repeat(5);
+    dev.cairn_line(&format!("mkdir -p /docs/{directory}")).ok();
+    dev.put(&format!("/docs/{directory}file"), b"deep");
+    set_versioning(&dev, VersioningAction::Enable).unwrap();
+    let remove = format!("--user root admin s3-versioning docs --remove {directory}file");
+    dev.cairn_line(&remove).ok();
+    dev.cairn_line(&remove).assert_error(2, "version null");
+    dev.cairn_line("rm -r /docs").ok();
+}

@@ -7,7 +7,7 @@ use cairn_client::{Identity, VersionId};
 use cairn_core_types::message::is_reserved_key;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
-use super::actions::{Action, Effect, Needs};
+use super::actions::{Action, Effect, Needs, PUT_OBJECT};
 use super::decision::{Refusal, Requester, Target, Verdict, decide};
 use super::operations::{Feature, Operation};
 use super::user::{Grant, User};
@@ -15,7 +15,7 @@ use crate::buckets::Bucket;
 use crate::conditions::Conditions;
 use crate::errors::{is_denied, s3_error_for};
 use crate::keys::NOBODY;
-use crate::names::MAX_KEY;
+use crate::names::{MAX_KEY, is_in_history};
 use crate::permissions::READ;
 use crate::store::Store;
 use crate::versions::reading::Attribute;
@@ -39,6 +39,10 @@ pub(crate) struct Caller {
 /// Whether the target is a key that only a bucket without versioning can have.
 fn is_reserved(target: Target<'_>) -> bool {
     matches!(target, Target::Object(key) if is_reserved_key(key))
+}
+
+fn is_history(target: Target<'_>) -> bool {
+    matches!(target, Target::Object(key) if is_in_history(key))
 }
 
 impl From<Refusal> for S3Error {
@@ -235,7 +239,10 @@ impl Caller {
         };
         match decide(&self.requester, &action, Some(name), Some(bucket), target) {
             Verdict::Refuse(refusal) => return Err(refusal.into()),
-            _ if is_reserved(target) && bucket.status.versioning.is_some() => {
+            // Other reserved names may be older than the versioning, and must stay readable and removable.
+            _ if (is_history(target) || is_reserved(target) && action.name == PUT_OBJECT.name)
+                && bucket.status.versioning.is_some() =>
+            {
                 return Err(s3_error!(
                     InvalidArgument,
                     "invalid key: a versioned bucket reserves the names .cairn-versions and .cairn-version-*"

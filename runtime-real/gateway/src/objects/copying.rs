@@ -1,6 +1,6 @@
 //! `CopyObject`. A copy shares the chunks of its source, so no data is moved.
 
-use cairn_client::{ClientError, FileStatus, Replaces};
+use cairn_client::{ClientError, FileStatus, MasterError, Replaces};
 use cairn_core_types::message::PackKey;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
@@ -60,28 +60,35 @@ impl User {
         conditions: &Conditions,
         tags: Vec<(String, String)>,
     ) -> S3Result<Option<String>> {
-        // Require read permission: without it the existing metadata is hidden, and the update would erase it.
-        let (status, metadata) = self.readable_version(object).await?;
-        conditions.check_changing(&status, &metadata)?;
-        let metadata = ObjectMetadata { tags: check_tags(tags)?, ..metadata };
-        let (editor, file) = self.editor_of(object, &status, Attribute::Tags)?;
-        editor.put_object_metadata(&file, &metadata, &status).await?;
-        self.found_id(object, &status).await
+        let mut attempts = 1..ATTEMPTS;
+        loop {
+            // Require read permission: without it the existing metadata is hidden, and the update would erase it.
+            let (status, metadata) = self.readable_version(object).await?;
+            conditions.check_changing(&status, &metadata)?;
+            let metadata = ObjectMetadata { tags: check_tags(tags.clone())?, ..metadata };
+            let is_version = status.write_access.is_read_only && !status.directory;
+            let text =
+                if is_version { metadata.retagged_version(&status)? } else { metadata.checked_text()? };
+            let (editor, file) = self.editor_of(object, &status, Attribute::Tags)?;
+            match editor.put_object_metadata(&file, text, &status).await {
+                // The version has moved into the history, or out of it.
+                Err(ClientError::Master(MasterError::Changed(_) | MasterError::NotFound(_)))
+                    if is_version && attempts.next().is_some() => {}
+                Err(error) => return Err(s3_error_for(error, &object.bucket)),
+                Ok(_) => return self.found_id(object, &status).await,
+            }
+        }
     }
 
     /// Replaces an object's metadata.
     async fn put_object_metadata(
         &self,
         object: &ObjectPath,
-        metadata: &ObjectMetadata,
+        text: String,
         current: &FileStatus,
-    ) -> S3Result<FileStatus> {
+    ) -> cairn_client::Result<FileStatus> {
         // Conditional on the file id, so that an object stored here concurrently keeps its own metadata.
-        let result = self
-            .cluster
-            .publish(&object.path, &object.path, Replaces::File(current.id), metadata.checked_text()?)
-            .await;
-        result.map_err(|error| s3_error_for(error, &object.bucket))
+        self.cluster.publish(&object.path, &object.path, Replaces::File(current.id), text).await
     }
 }
 
@@ -192,8 +199,10 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
                 }
                 set_mode(&user.cluster, &status, mode).await.map_err(to_s3_error)?;
             }
-            let status = user.put_object_metadata(&to, &metadata, &status).await?;
-            match touch(&user.cluster, &status).await {
+            let text = metadata.checked_text()?;
+            let update =
+                async { touch(&user.cluster, &user.put_object_metadata(&to, text, &status).await?).await };
+            match update.await {
                 // Versioning has just been enabled.
                 Err(ClientError::Master(error)) if error.is_versioned() => continue,
                 touched => touched.map_err(to_s3_error)?,

@@ -106,9 +106,16 @@ pub(crate) async fn delete_objects(
             Vec::from_iter(version.into_iter().chain(object.e_tag.as_ref().map(|_| Feature::Etag)));
         // A long policy takes a while to evaluate for each of many keys.
         tokio::task::consume_budget().await;
-        // No object can have an invalid key.
-        let Ok(object_path) = store.root.object_path(name, &object.key) else {
-            return Remaining::Nothing(Ok(Deletion::Plain));
+        let object_path = match store.root.object_path(name, &object.key) {
+            Ok(object_path) => object_path,
+            // Another interface may have stored a file under this key.
+            Err(error)
+                if *error.code() == S3ErrorCode::KeyTooLongError && found.status.versioning.is_some() =>
+            {
+                return Remaining::Nothing(Err(error));
+            }
+            // No object can have an invalid key.
+            Err(_) => return Remaining::Nothing(Ok(Deletion::Plain)),
         };
         match caller.authorize_in(name, found, Target::Object(&object.key), &features).await {
             Ok(user) => {

@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus, VersionId};
-use cairn_core_types::message::is_reserved_key;
 use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
 use crate::metadata::ObjectMetadata;
-use crate::names::{SNAPSHOTS, can_begin_keys};
+use crate::names::{SNAPSHOTS, can_begin_keys, is_in_history};
 use crate::versions::listing::OLDEST;
 use crate::versions::version_of;
 
@@ -120,7 +119,7 @@ pub(crate) async fn list(
     let start = query.prefix.rfind('/').map_or("", |at| &query.prefix[..=at]);
     if !start.is_empty() {
         // Such a prefix matches no key, although as a path it might resolve.
-        if !can_begin_keys(start) || query.is_reserved(start) {
+        if !can_begin_keys(start) || query.is_hidden(start) {
             return Ok((found, None));
         }
         let start_status =
@@ -187,8 +186,8 @@ impl ListQuery {
         Some(&key[..self.prefix.len() + at + delimiter.len()])
     }
 
-    fn is_reserved(&self, key: &str) -> bool {
-        self.history != History::Absent && is_reserved_key(key)
+    fn is_hidden(&self, key: &str) -> bool {
+        self.history != History::Absent && is_in_history(key)
     }
 
     /// Whether the listing descends into a directory.
@@ -227,9 +226,7 @@ impl Walk<'_> {
             for (at, _) in name.char_indices().filter(|(at, c)| *at > 0 && *c < '/') {
                 let key = format!("{}{}/", level.key, &name[..at]);
                 // Snapshots are listed only under a prefix that names them, by which the request is decided.
-                if !can_begin_keys(&key)
-                    || &key[level.key.len()..] == SNAPSHOTS
-                    || self.query.is_reserved(&key)
+                if !can_begin_keys(&key) || &key[level.key.len()..] == SNAPSHOTS || self.query.is_hidden(&key)
                 {
                     continue;
                 }
@@ -288,7 +285,7 @@ impl Walk<'_> {
             if !(key.starts_with(prefix) || status.directory && prefix.starts_with(&*key)) {
                 continue;
             }
-            if status.kind != FileKind::Regular || self.query.is_reserved(&key) {
+            if status.kind != FileKind::Regular || self.query.is_hidden(&key) {
                 // A special file, a symbolic link that does not resolve to an object, or the history.
                 continue;
             }

@@ -15,7 +15,7 @@ use crate::checks::limit;
 use crate::errors::s3_error_for;
 use crate::http::access_log::MoreElements;
 use crate::metadata::{etag, modified_precisely};
-use crate::names::is_in_snapshot;
+use crate::names::{SNAPSHOTS, is_in_snapshot};
 use crate::objects::listing::{Directories, History, ListQuery, Listed, MAX_KEYS_SCANNED, Position, list};
 use crate::permissions::READ;
 use crate::responses::{ApiResult, Encoding, PAGE, bytes, owner, warn_of_omission};
@@ -139,6 +139,16 @@ impl Directories for WithHistory<'_> {
     }
 }
 
+impl User {
+    /// Whether a prefix leads into a directory's snapshots, and not into a real directory of that name.
+    async fn lists_snapshots(&self, bucket: &str, prefix: &str) -> bool {
+        let mut ends = prefix.match_indices(SNAPSHOTS).map(|(start, _)| start + SNAPSHOTS.len());
+        let Some(end) = ends.find(|end| is_in_snapshot(&prefix[..*end])) else { return false };
+        let found = self.gateway.stat(format!("{}/{}", self.root.bucket(bucket), &prefix[..end - 1])).await;
+        found.is_ok_and(|directory| directory.node.of_present() != directory.node)
+    }
+}
+
 /// Returns the element for an object in a bucket without history.
 fn only_version(object: Object) -> ObjectVersion {
     ObjectVersion {
@@ -195,7 +205,7 @@ pub(crate) async fn list_versions(
     };
     // `s3s` would put all markers before all versions, but clients rely on S3's single order.
     let mut elements = Vec::new();
-    let next = if user.versioning().is_none() || is_in_snapshot(&query.prefix) {
+    let next = if user.versioning().is_none() || user.lists_snapshots(&input.bucket, &query.prefix).await {
         let page = user.objects(&input.bucket, query, &encoding).await?;
         output.versions = Some(page.contents.into_iter().map(only_version).collect());
         output.common_prefixes = Some(page.common);

@@ -160,7 +160,11 @@ impl User {
     /// the key.
     fn lock_of(&self, object: &ObjectPath, status: &FileStatus) -> ObjectLock {
         let is_own = status.path == object.path || self.is_noncurrent(object, status);
-        if is_own && object.can_have_versions() { version_of(status).lock } else { ObjectLock::default() }
+        if is_own && !object.leads_into_snapshot(status) {
+            version_of(status).lock
+        } else {
+            ObjectLock::default()
+        }
     }
 }
 

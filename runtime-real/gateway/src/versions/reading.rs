@@ -107,6 +107,10 @@ impl User {
                 return Err(not_readable());
             }
             let Some(status) = version? else {
+                if id == VersionId::NULL && current.is_ok_and(|current| object.leads_into_snapshot(&current))
+                {
+                    return self.readable(object).await;
+                }
                 let may_know = self.may_learn_absence(object.key());
                 return Err(if may_know { no_such_version() } else { not_readable() });
             };
@@ -201,9 +205,10 @@ impl User {
         Err(keeps_moving())
     }
 
-    /// Returns the metadata of a version as the master would show it to this user.
+    /// Returns the metadata of a version if this user may read it.
     pub(super) fn visible_metadata(&self, status: &FileStatus) -> ObjectMetadata {
-        if self.may(status, READ) { ObjectMetadata::of(status) } else { ObjectMetadata::default() }
+        let is_open = version_of(status).is_latest || self.owns(status) || self.owns_bucket();
+        if is_open && self.may(status, READ) { ObjectMetadata::of(status) } else { ObjectMetadata::default() }
     }
 
     /// Whether the bucket was versioned when an object was found with this status.
@@ -213,7 +218,7 @@ impl User {
         // is turned off, and may have another name in a versioned bucket.
         let agrees =
             status.write_access.is_read_only == was_versioned && (was_versioned || status.version.is_none());
-        if !object.can_have_versions() {
+        if !object.can_have_versions() || object.leads_into_snapshot(status) {
             Ok(false)
         } else if agrees {
             Ok(was_versioned)

@@ -34,6 +34,9 @@ pub(crate) struct VersioningArgs {
     /// Set how far ahead a compliance retention may end, such as 2555d. It starts at 400d.
     #[arg(long, value_name = "TIME", value_parser = lifetime, conflicts_with = "off")]
     pub(crate) max_compliance: Option<u64>,
+    /// Move a file from before the versioning to the trash, such as one whose key is too long for S3. Locks apply.
+    #[arg(long, value_name = "KEY", value_parser = name_text(), conflicts_with_all = ["off", "max_compliance"])]
+    pub(crate) remove: Option<String>,
     #[command(flatten)]
     pub(crate) root: RootArgs,
 }

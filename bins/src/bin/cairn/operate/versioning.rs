@@ -4,7 +4,11 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
-use cairn_core::message::{DefaultRetention, RetentionMode, Versioning, VersioningAction};
+use cairn_core::error::{ClientError, MasterError};
+use cairn_core::message::{
+    DefaultRetention, RemoveIf, RetentionMode, VersionAction, VersionChange, VersionId, VersionOutcome,
+    Versioning, VersioningAction,
+};
 use runtime_real::client::Cluster;
 use serde_json::json;
 
@@ -36,12 +40,29 @@ fn lock_text(state: Versioning) -> String {
     )
 }
 
+async fn remove_null_version(cluster: &Cluster, bucket: &str, key: String) -> Result<(), ClientError> {
+    let missing = MasterError::NotFound(format!("the version null of {bucket}/{key}"));
+    let action = VersionAction::Remove {
+        version: VersionId::NULL,
+        condition: RemoveIf::Always,
+        bypasses_governance: false,
+    };
+    match cluster.change_versions(bucket, vec![VersionChange { key, action }]).await?.pop() {
+        Some(VersionOutcome::Done { .. }) => Ok(()),
+        Some(VersionOutcome::Refused(error)) => Err(error.into()),
+        Some(VersionOutcome::Absent) | None => Err(missing.into()),
+    }
+}
+
 pub(crate) async fn versioning(cluster: &Cluster, out: Output, args: VersioningArgs) -> Result<()> {
-    let VersioningArgs { bucket, off, max_compliance, root } = args;
+    let VersioningArgs { bucket, off, max_compliance, remove, root } = args;
     if bucket.is_empty() || bucket.contains('/') {
         return Err(usage("give the bucket's name, and the gateways' root directory with --root"));
     }
     let path = format!("{}/{bucket}", root.root.trim_end_matches('/'));
+    if let Some(key) = remove {
+        remove_null_version(cluster, &path, key).await?;
+    }
     let limit = max_compliance.map(|max_ms| VersioningAction::LimitCompliance { max_ms });
     let status = match limit.or(off.then_some(VersioningAction::TurnOff)) {
         Some(action) => cluster.set_versioning(&path, action).await?,
