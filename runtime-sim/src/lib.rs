@@ -36,7 +36,7 @@ mod world;
 pub use client::ClientHandle;
 pub use clock::Clock;
 pub use disk::{Damage, DamageKind, IoError};
-pub use node::{NodeState, ProcessParams};
+pub use node::{NodeState, ProcessParams, WALL_START_MS};
 pub use options::{DiskFaults, Link, Options, REMEMBERED_CLIENTS, TokenOptions, TraceMode, small_limits};
 pub use outcome::{Failure, FaultCounts, Outcome};
 pub use run::run;

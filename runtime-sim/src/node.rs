@@ -22,7 +22,7 @@ use crate::record::TraceEventId;
 use crate::world::{World, volume_of};
 
 /// The wall clock at the start of every run.
-const WALL_START_MS: u64 = 1_790_000_000_000;
+pub const WALL_START_MS: u64 = 1_790_000_000_000;
 
 /// A node's index, in order of first start.
 pub(crate) type NodeIndex = u16;

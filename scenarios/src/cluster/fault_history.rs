@@ -22,6 +22,7 @@ pub(super) struct FaultHistory {
     /// When a bit near the end of a node's journal was flipped, and the boot during which that can be
     /// distinguished from a torn write.
     pub(super) torn_journals: BTreeMap<String, (Time, Option<BootId>)>,
+    has_stepped_wall_clocks: bool,
     is_any_injected: bool,
 }
 
@@ -41,6 +42,14 @@ impl Cluster {
 
     pub(crate) fn record_clock_jump(&self, node: &str) {
         lock(&self.shared).faults.jumps.insert(node.to_owned(), self.world.now());
+    }
+
+    pub(crate) fn record_wall_clock_step(&self) {
+        lock(&self.shared).faults.has_stepped_wall_clocks = true;
+    }
+
+    pub(crate) fn has_stepped_wall_clocks(&self) -> bool {
+        lock(&self.shared).faults.has_stepped_wall_clocks
     }
 
     /// Returns when a fault last set any master's clock ahead.

@@ -51,11 +51,13 @@ pub enum Feature {
     Mirror,
     /// The disks are encrypted. A secure cluster requires that.
     Encryption,
+    /// The attempts make some of their directories versioned buckets.
+    Versioning,
 }
 
 impl Feature {
     /// All features, with their names in reports.
-    pub const EACH: [(Feature, &str); 24] = [
+    pub const EACH: [(Feature, &str); 25] = [
         (Feature::OneMaster, "one-master"),
         (Feature::ThreeMasters, "three-masters"),
         (Feature::FiveMasters, "five-masters"),
@@ -80,6 +82,7 @@ impl Feature {
         (Feature::ShippedTimeouts, "shipped-timeouts"),
         (Feature::Mirror, "mirror"),
         (Feature::Encryption, "encryption"),
+        (Feature::Versioning, "versioning"),
     ];
 }
 
@@ -212,6 +215,9 @@ impl Plan {
                 self.has_fault(|fault| *fault == Fault::Mirror)
                     || self.has_attempt(|attempt| matches!(attempt.call, Call::Mirror { .. }))
             }
+            Feature::Versioning => self.has_attempt(|attempt| {
+                matches!(attempt.call, Call::Versioning { .. } | Call::ChangeVersions { .. })
+            }),
             Feature::ShippedTimeouts => {
                 self.shape.master.heartbeat_ms == MasterConfig::default().heartbeat_ms
             }

@@ -10,7 +10,7 @@ use crate::workload::file_system::generate::{Settings, Topic, steps};
 use crate::workload::generate::Step;
 
 /// The topics that each feature emphasizes.
-const EMPHASES: [(Feature, &[Topic]); 8] = [
+const EMPHASES: [(Feature, &[Topic]); 9] = [
     (Feature::PosixWorkload, &[]),
     (Feature::Acls, &[Topic::Rights]),
     (Feature::Quotas, &[Topic::Quotas]),
@@ -19,11 +19,15 @@ const EMPHASES: [(Feature, &[Topic]); 8] = [
     (Feature::Mirror, &[Topic::Mirrors, Topic::Names, Topic::Attributes]),
     (Feature::Locks, &[Topic::Locks]),
     (Feature::Compaction, &[]),
+    (Feature::Versioning, &[Topic::Versions]),
 ];
 
 /// What makes garbage that a snapshot, a copy or a holder still needs.
 const FOR_COMPACTION: [Topic; 5] =
     [Topic::Snapshots, Topic::Snapshots, Topic::Data, Topic::Trash, Topic::Holds];
+
+/// What else applies to the directories that become versioned buckets.
+const FOR_VERSIONING: [Topic; 4] = [Topic::Snapshots, Topic::Quotas, Topic::Feeds, Topic::Rights];
 
 const INTERFACES: [&[Interface]; 5] = [
     &[Interface::Library],
@@ -54,6 +58,12 @@ pub(super) fn draw(
     let mut emphasized: Vec<Topic> = features.flat_map(|(_, topics)| topics.iter().copied()).collect();
     if choices.has(Feature::Compaction) {
         emphasized.extend(rng.pick(&FOR_COMPACTION));
+    }
+    if choices.has(Feature::Versioning) {
+        emphasized.extend(rng.pick(&FOR_VERSIONING));
+        // Object lock is permanent, and rules out suspension.
+        let has_wrong_clocks = choices.has(Feature::SnapshotSchedules);
+        emphasized.extend((has_wrong_clocks || rng.chance(1, 2)).then_some(Topic::ObjectLock));
     }
     let has_classes = choices.has(Feature::StorageClasses) || choices.has(Feature::ErasureCoding);
     let excluded = if has_classes { Vec::new() } else { vec![Topic::Classes] };

@@ -288,7 +288,7 @@ impl Plan {
             // These add clients. The retry of a client that the master has evicted does not get its outcome.
             shape.master.remembered_clients *= 4;
         }
-        if [Feature::PosixWorkload, Feature::Acls, Feature::Mirror]
+        if [Feature::PosixWorkload, Feature::Acls, Feature::Mirror, Feature::Versioning]
             .iter()
             .any(|feature| choices.has(*feature))
         {

@@ -80,6 +80,16 @@ const MIRROR_PERCENT: u64 = 8;
 /// Full targets and wrong wall clocks would otherwise be too rare beside it.
 const MIRROR_MEETS: [(Option<Feature>, u64); 3] =
     [(None, 4), (Some(Feature::NearlyFullDisks), 1), (Some(Feature::SnapshotSchedules), 1)];
+/// Versioning is drawn in the same way, and brings one of these.
+const VERSIONING_PERCENT: u64 = 10;
+const VERSIONING_MEETS: [(Option<Feature>, u64); 6] = [
+    (None, 2),
+    (Some(Feature::Mirror), 3),
+    (Some(Feature::SnapshotSchedules), 2),
+    (Some(Feature::NearlyFullDisks), 1),
+    (Some(Feature::Compaction), 1),
+    (Some(Feature::StorageClasses), 1),
+];
 const MAX_FILE_BYTES: u32 = 32 << 10;
 /// The faults begin within this time.
 const WINDOW_MS: u64 = 1_500;
@@ -186,9 +196,8 @@ fn draw_faults(rng: &mut Rng, choices: &Choices, shape: &Shape) -> (Vec<Injectio
         _ if choices.has(Feature::ShippedTimeouts) => WINDOW_MS,
         _ if choices.has(Feature::StaleReads) => 4 * WINDOW_MS,
         _ if has_hosts(choices) && rng.chance(1, 2) => EXPIRY_WINDOW_MS,
-        _ if has_hosts(choices) || choices.has(Feature::ErasureCoding) || choices.has(Feature::Mirror) => {
-            2 * WINDOW_MS
-        }
+        _ if has_hosts(choices) || choices.has(Feature::ErasureCoding) => 2 * WINDOW_MS,
+        _ if choices.has(Feature::Mirror) || choices.has(Feature::Versioning) => 2 * WINDOW_MS,
         _ => WINDOW_MS,
     };
     let mut injections;
@@ -282,6 +291,10 @@ pub(super) fn draw(seed: u64) -> Plan {
     if stream("has mirror").chance(MIRROR_PERCENT, 100) {
         choices.features.insert(Feature::Mirror);
         choices.features.extend(weighted(&mut stream("mirror meets"), &MIRROR_MEETS));
+    }
+    if stream("has versioning").chance(VERSIONING_PERCENT, 100) {
+        choices.features.insert(Feature::Versioning);
+        choices.features.extend(weighted(&mut stream("versioning meets"), &VERSIONING_MEETS));
     }
     // The operator of that phase deletes only files and trash, and a stripe would rebuild a lost chunk.
     if file_system::is_wanted(&choices)

@@ -24,7 +24,7 @@ const MASTERS: [(usize, Weights); 3] = [
 
 /// An outdated-disk scenario needs every master fault to be its own, so it gets only features without faults.
 #[rustfmt::skip]
-const FEATURES: [(Feature, Weights); 17] = [
+const FEATURES: [(Feature, Weights); 18] = [
     //                           all family calm masters old-disks slow cold hosts
     (Feature::Secure,           [ 50,    50,  50,     50,       50,  50,  90,   50]),
     (Feature::OrdinaryUsers,    [ 40,    40,  40,     40,       40,  40,  50,    0]),
@@ -43,6 +43,7 @@ const FEATURES: [(Feature, Weights); 17] = [
     (Feature::Acls,             [ 35,    15,  35,     30,        0,  10,  10,    0]),
     (Feature::Upgrade,          [ 20,     5,   0,     20,        0,   0,   0,    0]),
     (Feature::Mirror,           [ 20,     5,   0,     15,        0,   0,   5,    0]),
+    (Feature::Versioning,       [ 20,     5,   5,     15,        0,   0,   5,    0]),
 ];
 
 #[rustfmt::skip]

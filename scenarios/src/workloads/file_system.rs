@@ -10,15 +10,15 @@ use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::BootId;
 use cairn_core::message::{Keeping, StorageClass};
 use cairn_core::mount::DelegationCall;
-use cairn_core::time::{Span, Time};
-use runtime_sim::ClientHandle;
+use cairn_core::time::{Span, Time, UnixMs};
+use runtime_sim::{ClientHandle, WALL_START_MS};
 
 use crate::checker::early_deletion::PurgedPaths;
 use crate::cluster::masters::term_of;
 use crate::cluster::{Cluster, Exemption, lock, root};
 use crate::plan::{Fault, Feature, Plan};
 use crate::workload::file_system::environment::{
-    Environment, Failure, LagClock, NativeCall, NativeReply, Pending, Skip,
+    Accuracy, Environment, Failure, LagClock, NativeCall, NativeReply, Pending, Skip, WallTime,
 };
 use crate::workload::file_system::{Attempt, Interface};
 use crate::workload::operation::Storage;
@@ -38,6 +38,7 @@ pub(crate) struct SimEnvironment {
     has_steady_clocks: bool,
     /// Whether monotonic clocks jump too, and not only wall clocks.
     has_jumps: bool,
+    has_drift: bool,
     /// The libraries stamp their requests with nanoseconds, as a mount does.
     has_precise_clocks: bool,
     allows_write_back: bool,
@@ -79,6 +80,7 @@ impl SimEnvironment {
             purged: purged.clone(),
             has_steady_clocks,
             has_jumps: faults().any(|fault| matches!(fault, Fault::Jump { .. })),
+            has_drift: faults().any(|fault| matches!(fault, Fault::Drift { .. })),
             has_precise_clocks: plan.seed.is_multiple_of(2),
             allows_write_back: plan.allows_write_back() && has_steady_clocks,
             classes: faults().filter_map(class_of).collect(),
@@ -238,6 +240,15 @@ impl Environment for SimEnvironment {
             cluster.masters().iter().map(epoch_of).fold(0, u64::wrapping_add)
         };
         (!self.has_jumps).then(|| LagClock { epoch, now: cluster.world.now() })
+    }
+
+    fn wall_time(&self) -> WallTime {
+        let accuracy = match () {
+            () if self.cluster.has_stepped_wall_clocks() => Accuracy::Stepped,
+            () if self.has_drift || !self.has_steady_clocks => Accuracy::Close,
+            () => Accuracy::Exact,
+        };
+        WallTime { now: UnixMs(WALL_START_MS + self.cluster.world.now().since(Time(0)).as_ms()), accuracy }
     }
 
     fn sleep(&self, span: Span) -> Pending<'_, ()> {

@@ -202,6 +202,9 @@ impl Requirement {
                 .copied()
                 .or_else(|| nearest_class(&settings, &path))
                 .unwrap_or(stored);
+            if is_under_object_lock(catalog, &path) {
+                keeping.replicas = keeping.replicas.max(catalog.default_replicas(status.node));
+            }
             // Users move each other's files there, which then keep their former class as a floor.
             let may_be_floor = path.starts_with(MODEL_HOME)
                 && status.replication > keeping.replicas
@@ -269,6 +272,14 @@ impl Requirement {
             _ => Ok(()),
         }
     }
+}
+
+/// No class gives such a file fewer replicas than it was written with.
+fn is_under_object_lock(catalog: &Catalog, path: &str) -> bool {
+    let directories = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]);
+    let mut buckets =
+        directories.filter_map(|directory| catalog.stat(&stored::root(), directory).ok()?.versioning);
+    catalog.has_versioned_buckets() && buckets.any(|bucket| bucket.has_object_lock)
 }
 
 /// Returns the setting of the file itself or of its closest ancestor.

@@ -9,6 +9,7 @@ use cairn_core::id::{Address, ChunkId, ExclusiveWriter, FileId};
 use cairn_core::message::{
     Deletion, FeedSettings, FeedStart, FileKind, FileStatus, FileToDelete, Hold, Identity, MasterReply,
     MasterRequest, QuotaLimits, Replaces, Schedule, StandbyAction, StorageClass, StorageOptions,
+    VersionOutcome, VersioningAction,
 };
 use cairn_core::mount::Owner;
 use cairn_core::rng::Rng;
@@ -210,6 +211,9 @@ fn is_denied(result: &ClientResult) -> bool {
         Ok(ClientResponse::Master(MasterReply::Deleted { files })) => {
             matches!(files[..], [Deletion::Refused(_)])
         }
+        Ok(ClientResponse::Master(MasterReply::VersionsChanged { outcomes })) => {
+            matches!(outcomes[..], [VersionOutcome::Refused(MasterError::PermissionDenied { .. })])
+        }
         Ok(ClientResponse::Master(MasterReply::SmallFiles(small))) => small.files.is_empty(),
         other => matches!(other, Err(ClientError::Master(MasterError::PermissionDenied { .. }))),
     }
@@ -255,6 +259,15 @@ fn root_only_requests(cluster: &Cluster) -> Vec<MasterRequest> {
         R::ListHardLinks { file: FileId(1), after: None },
         R::ListLostFiles { path: DIRECTORY.into(), after: None },
         R::ListSettings { path: DIRECTORY.into() },
+        R::SetVersioning { path: DIRECTORY.into(), action: VersioningAction::Enable },
+        R::ListVersions {
+            path: DIRECTORY.into(),
+            directory: String::new(),
+            after: None,
+            after_version: None,
+            limit: 10,
+        },
+        R::StatVersion { path: DIRECTORY.into(), key: "file".into(), version: None },
         R::ReadFeed { path: DIRECTORY.into(), start: FeedStart::Oldest, limit: 1 },
     ];
     requests.extend(server.map(|server| R::Drain { server, draining: true }));
@@ -367,7 +380,12 @@ fn ungranted_requests(
         ]);
     }
     if !guest_rights.directory_allows(SEARCH) {
-        requests.extend([R::Stat { path: FILE.into() }, R::StatFile { file }, R::Xattrs { file }]);
+        requests.extend([
+            R::Stat { path: FILE.into() },
+            R::StatFile { file },
+            R::Xattrs { file },
+            R::HistoryUsage { path: FILE.into() },
+        ]);
     }
     if !guest_rights.directory_allows(WRITE | SEARCH) {
         requests.extend(rename_requests(GUEST_FILE, INSIDE));

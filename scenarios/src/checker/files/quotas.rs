@@ -139,6 +139,11 @@ impl LimitedDirectory {
             } else if let Some(standby) = rolled_back_standby(catalog, change) {
                 cluster.count_exemption(Exemption::StandbyRollback);
                 catalog.counters(standby).map_or(0, |usage| [usage.bytes, usage.inodes()][resource])
+            } else if let Change::ChangeVersions { path, changes, .. } = change {
+                // A marker brings its key's history directories, and a predecessor returns to a subdirectory.
+                let is_bucket_or_above = catalog.path_of(directory).is_some_and(|own| path.starts_with(&own));
+                let inodes = changes.iter().map(|change| 2 + change.key.split('/').count() as u64).sum();
+                [if is_bucket_or_above { 0 } else { excess }, inodes][resource]
             } else if resource == 0 && is_buffered(change) {
                 (limit + BUFFERED_OVERSHOOT).saturating_sub(limit.max(self.used[resource]))
             } else if resource == 0 {

@@ -31,6 +31,7 @@ const RETENTION: Schedule = Schedule { hourly: 2, daily: 1, weekly: 1 };
 
 /// Offsets the wall clocks of all masters by `ahead_hours`.
 pub(crate) fn set_clocks(cluster: &Cluster, ahead_hours: i64) {
+    cluster.record_wall_clock_step();
     for name in cluster.masters() {
         let UnixMs(correct) = cluster.world.wall_clock(&name).at_zero;
         let at_zero = UnixMs(correct.saturating_add_signed(ahead_hours * HOUR_MS as i64));

@@ -47,8 +47,8 @@ pub struct Attempt {
     /// No comparison follows, which would make a write-back mount send its queue.
     #[serde(default, skip_serializing_if = "is_default")]
     pub defers_comparison: bool,
-    /// What others do while an [`Call::Open`], a [`Call::Store`], a [`Call::Stream`] or a [`Call::Mirror`] is
-    /// unfinished. Any other call races with the first of these.
+    /// What others do while an [`Call::Open`], a [`Call::Store`], a [`Call::Stream`], a [`Call::Mirror`] or a
+    /// listing of versions is unfinished. Any other call races with the first of these.
     #[serde(default, skip_serializing_if = "is_default")]
     pub meanwhile: Vec<Attempt>,
 }

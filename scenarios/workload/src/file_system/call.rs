@@ -2,9 +2,13 @@
 //!
 //! Paths are relative to the workload's directory and begin with `/`. The empty path is that directory.
 
+mod versions;
+
 use cairn_core::message::StreamOpening;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::versions::DAY_MS;
+pub use self::versions::{BucketAction, KeyAction, KeyChange, Protection, Term};
 use super::attempt::is_default;
 use super::model::rights::Acl;
 use crate::content::Content;
@@ -16,6 +20,10 @@ pub(super) const MISSING_PREFIX: &str = "/nothing";
 pub(super) const HELD_PREFIX: &str = "/held";
 /// Begins a path that stands for one in a snapshot.
 pub(super) const PAST_PREFIX: &str = "/past";
+/// Begins a path that stands for a versioned bucket, or for a key in one.
+pub(super) const BUCKET_PREFIX: &str = "/bucket";
+/// The file that becomes the next large object.
+pub(super) const STAGED: &str = "/staged";
 /// In the escaped form of a name, this character and two hexadecimal digits stand for one byte.
 pub(super) const ESCAPE: char = '\u{91}';
 
@@ -138,6 +146,19 @@ pub enum Call {
         metadata: String,
         /// The file gets the group, mode and ACL of a new one.
         as_new: bool,
+        /// Only with `as_new`.
+        #[serde(default, skip_serializing_if = "is_default")]
+        lock: Option<Protection>,
+    },
+    /// Changes the versioning or the object lock of a bucket.
+    Versioning {
+        directory: String,
+        action: BucketAction,
+    },
+    /// Adds markers, removes versions and changes their locks, each on its own.
+    ChangeVersions {
+        bucket: String,
+        changes: Vec<KeyChange>,
     },
     /// Restores what was most recently deleted from a path.
     Restore {
@@ -312,6 +333,11 @@ pub enum Query {
     Feed,
     /// What `cairn mirror verify` reports about a standby.
     Verify,
+    /// All versions in the bucket at or above the path, page by page.
+    Versions,
+    /// One of them.
+    Version,
+    HistoryUsage,
 }
 
 /// A node without data.
@@ -440,6 +466,8 @@ impl Call {
             | Call::Usage { directory }
             | Call::Promote { directory, .. }
             | Call::Demote { directory }
+            | Call::Versioning { directory, .. }
+            | Call::ChangeVersions { bucket: directory, .. }
             | Call::Mirror { source: directory, .. }
             | Call::Query { path: directory, what: Query::List | Query::SmallFiles | Query::Locations } => {
                 vec![(directory, Directory)]

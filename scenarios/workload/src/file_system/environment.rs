@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::client::{ClientRequest, ClientResult};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::message::{FileKind, Keeping};
-use cairn_core::time::{Span, Time, UnixNs};
+use cairn_core::time::{Span, Time, UnixMs, UnixNs};
 use serde::{Deserialize, Serialize};
 
 use super::Attempt;
@@ -43,6 +43,8 @@ pub trait Environment: Send + Sync {
         self.now().map(|now| LagClock { epoch: 0, now })
     }
 
+    fn wall_time(&self) -> WallTime;
+
     fn sleep(&self, span: Span) -> Pending<'_, ()>;
 
     /// Returns a storage class that the cluster can satisfy, and that the workload is about to request.
@@ -60,6 +62,23 @@ pub trait Environment: Send + Sync {
 pub struct LagClock {
     pub epoch: u64,
     pub now: Time,
+}
+
+/// The true time of day, and how well the masters know it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WallTime {
+    pub now: UnixMs,
+    pub accuracy: Accuracy,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Accuracy {
+    #[default]
+    Exact,
+    /// Within minutes.
+    Close,
+    /// A wall clock has been set to any time, now or earlier.
+    Stepped,
 }
 
 /// Something that a session has left unchecked.

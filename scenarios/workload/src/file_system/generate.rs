@@ -2,6 +2,7 @@
 //! is made.
 
 mod arguments;
+mod versions;
 mod weights;
 
 use cairn_core::message::StreamOpening;
@@ -10,7 +11,7 @@ use cairn_core::rng::Rng;
 pub use self::weights::{Kind, Topic};
 use self::weights::{Weights, one_of};
 use super::attempt::{GROUPS, USERS};
-use super::call::HELD_PREFIX;
+use super::call::{BUCKET_PREFIX, HELD_PREFIX, STAGED};
 use super::{Attempt, Call, Interface, MirrorSettings, Precondition, Query};
 use crate::generate::Step;
 use crate::operation::Operation;
@@ -28,7 +29,8 @@ pub struct Settings {
     pub attempts: u64,
     /// The longest pause before an attempt.
     pub pause_ms: u64,
-    /// These topics are frequent. Each of the others is absent, rare or frequent, as the seed decides.
+    /// These topics are frequent. Mirrors, versions and object lock are otherwise absent. Each of the
+    /// others is absent, rare or frequent, as the seed decides.
     pub emphasized: Vec<Topic>,
     pub excluded: Vec<Topic>,
     /// Each actor draws one of these.
@@ -47,6 +49,7 @@ pub fn steps(rng: &mut Rng, settings: &Settings, user: usize) -> Vec<Step> {
         last_directory: "/d0".into(),
         last_file: "/d0/f0".into(),
         favors_source: settings.emphasized.contains(&Topic::Mirrors),
+        has_object_lock: settings.emphasized.contains(&Topic::ObjectLock),
         interfaces: &settings.interfaces,
         actor: Attempt::by("root", Call::Look),
         burst: 0,
@@ -54,6 +57,10 @@ pub fn steps(rng: &mut Rng, settings: &Settings, user: usize) -> Vec<Step> {
         last_content_number: (user as u32 + 1) << 20,
         rng,
     };
+    let has_versions = settings.emphasized.contains(&Topic::Versions);
+    let first = if has_versions { generator.before_versioning() } else { Vec::new() };
+    let first =
+        first.into_iter().map(|attempt| Step { pause_ms: 0, operation: Operation::Attempt(attempt.into()) });
     let step = |_| {
         let operation = Operation::Attempt(generator.attempt(0).into());
         Step {
@@ -61,7 +68,7 @@ pub fn steps(rng: &mut Rng, settings: &Settings, user: usize) -> Vec<Step> {
             operation,
         }
     };
-    (0..settings.attempts).map(step).collect()
+    first.chain((0..settings.attempts).map(step)).collect()
 }
 
 struct Generator<'a> {
@@ -78,6 +85,7 @@ struct Generator<'a> {
     last_file: String,
     /// Most calls act in the directory that most mirrors copy.
     favors_source: bool,
+    has_object_lock: bool,
     interfaces: &'a [Interface],
     /// The user, host and interface of the current actor, and the number of its remaining calls.
     actor: Attempt,
@@ -119,6 +127,9 @@ impl Generator<'_> {
         if self.procedure.is_empty() && kind == Kind::Mirror && self.chance(1, 6) {
             self.procedure = one_of(self.rng, &PROCEDURES);
         }
+        if self.procedure.is_empty() && kind == Kind::Stage {
+            self.procedure = &[Kind::PublishVersion];
+        }
         self.attempt_of(kind, depth)
     }
 
@@ -144,7 +155,12 @@ impl Generator<'_> {
 
     fn add_overlap(&mut self, attempt: &mut Attempt) {
         let first = match &mut attempt.call {
+            Call::Open { file, .. } if file.starts_with(BUCKET_PREFIX) => self.store_object(file.clone()),
             Call::Open { file, .. } => self.call_on(file.clone()),
+            Call::Query { what: Query::Versions, .. } if self.chance(2, 3) => {
+                let kind = one_of(self.rng, &[Kind::StoreVersion, Kind::AddMarker, Kind::RemoveVersion]);
+                self.call(kind)
+            }
             Call::Store { path, metadata: None, .. } if self.chance(1, 5) => self.call_on(path.clone()),
             Call::Stream { path, .. } if self.chance(1, 2) => self.call_on(path.clone()),
             Call::Mirror { settings, source, target } if self.chance(1, 3) => {
@@ -339,6 +355,22 @@ impl Generator<'_> {
             Kind::EndLease => Call::EndLease { politely: false },
             Kind::Lock => self.lock(),
             Kind::Look => Call::Look,
+            Kind::Versioning => self.versioning(),
+            Kind::ObjectLock => self.object_lock(),
+            Kind::StoreVersion => {
+                let path = self.path_of_key();
+                self.store_object(path)
+            }
+            Kind::Stage => self.store_object(STAGED.into()),
+            Kind::PublishVersion => self.publish_version(),
+            Kind::OpenVersion => Call::Open { file: self.path_of_key(), then: Vec::new() },
+            Kind::AddMarker => self.change_versions(Self::marker),
+            Kind::RemoveVersion => self.change_versions(Self::removal),
+            Kind::LockVersion => self.change_versions(Self::lock_change),
+            Kind::Query(what @ (Query::Versions | Query::Version)) => {
+                Call::Query { path: BUCKET_PREFIX.into(), what }
+            }
+            Kind::Query(what @ Query::HistoryUsage) => Call::Query { path: self.directory(), what },
             Kind::Query(what @ (Query::List | Query::SmallFiles | Query::Locations)) => {
                 Call::Query { path: self.directory_or_past(), what }
             }

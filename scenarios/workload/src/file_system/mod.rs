@@ -1,7 +1,8 @@
 //! The model of the file system, and the workload that checks a cluster against it.
 //!
 //! Any user, on any host and through any interface, attempts any [`Call`] on the same few names, whether or
-//! not it is permitted. Quotas, classes, snapshots, mirrors and feeds apply to those same directories.
+//! not it is permitted. Quotas, classes, snapshots, mirrors, feeds and versioning apply to those same
+//! directories.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -21,7 +22,10 @@ pub mod requests;
 mod session;
 
 pub use self::attempt::{Attempt, GROUPS, Interface, USERS, identity};
-pub use self::call::{Call, EditStep, EmptyNode, MirrorSettings, Precondition, Query};
+pub use self::call::{
+    BucketAction, Call, EditStep, EmptyNode, KeyAction, KeyChange, MirrorSettings, Precondition, Protection,
+    Query, Term,
+};
 pub use self::session::{Released, Session, begin_lease, hold_files};
 
 /// The checker name for violations.

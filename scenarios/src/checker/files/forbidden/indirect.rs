@@ -2,17 +2,21 @@
 
 use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, ClientResponse, FileEdit};
-use cairn_core::message::{MasterReply, MasterRequest as R, StorageOptions};
+use cairn_core::message::{
+    MasterReply, MasterRequest as R, ObjectLock, RemoveIf, Replaces, StorageOptions, VersionAction,
+    VersionChange, VersionId, VersioningAction,
+};
 use cairn_core::rng::Rng;
 
-use super::{acting, is_denied, put};
+use super::{GUEST_FILE, acting, is_denied, put};
 use crate::cluster::Cluster;
-use crate::workload::perform::{RequestResult, master, status};
+use crate::workload::perform::{RequestResult, has_latest_level, master, status};
 
 /// The user's own directory.
 const HOME: &str = "/forbidden/home";
 /// A directory of the owner, which is open to everyone at first.
 const SHARED: &str = "/forbidden/shared";
+const BUCKET: &str = "/forbidden/bucket";
 const SET_ID_BITS: u16 = 0o6000;
 
 /// Returns what was not denied.
@@ -22,7 +26,12 @@ pub(super) async fn try_all(cluster: &Cluster, rng: &mut Rng) -> RequestResult<V
     if keeps_set_id_bits(cluster).await? {
         allowed.push("the set-ID bits after a write".to_owned());
     }
-    for request in [above_protected_tree(cluster, rng).await?, after_revocation(cluster).await?].concat() {
+    let requests = [
+        above_protected_tree(cluster, rng).await?,
+        after_revocation(cluster).await?,
+        in_locked_bucket(cluster).await?,
+    ];
+    for request in requests.concat() {
         let result = master(guest, request.clone()).await.map(ClientResponse::Master);
         if !is_denied(&result) {
             allowed.push(format!("{request:?}, which returns {result:?}"));
@@ -87,6 +96,41 @@ async fn after_revocation(cluster: &Cluster) -> RequestResult<Vec<R>> {
         requests.insert(0, R::CompleteUpload { upload, length: 0 });
     }
     Ok(requests)
+}
+
+/// Lets the user create objects in a sticky bucket with object lock, which has one of the owner.
+async fn in_locked_bucket(cluster: &Cluster) -> RequestResult<Vec<R>> {
+    let root = &cluster.clients[0];
+    if !has_latest_level(root).await? {
+        return Ok(Vec::new());
+    }
+    let path = || BUCKET.to_owned();
+    let object = format!("{BUCKET}/object");
+    master(root, R::Mkdir { path: path(), parents: false, mode: 0o1777 }).await?;
+    put(cluster, &acting(root, "owner"), &object).await?;
+    for action in [VersioningAction::Enable, VersioningAction::SetObjectLock { default_retention: None }] {
+        master(root, R::SetVersioning { path: path(), action }).await?;
+    }
+    let version = VersionId::NULL;
+    let actions = [
+        VersionAction::Delete { only: None },
+        VersionAction::Remove { version, condition: RemoveIf::Always, bypasses_governance: false },
+        VersionAction::SetRetention { version, retention: None, bypasses_governance: true },
+        VersionAction::SetLegalHold { version, is_on: true },
+    ];
+    let change = |action| R::ChangeVersions {
+        path: path(),
+        changes: vec![VersionChange { key: "object".into(), action }],
+    };
+    let publish = R::PublishLocked {
+        from: GUEST_FILE.into(),
+        to: object,
+        replaces: Replaces::Anything,
+        notes: String::new(),
+        mode: 0o644,
+        lock: ObjectLock::default(),
+    };
+    Ok(actions.into_iter().map(change).chain([publish]).collect())
 }
 
 /// Lets the user write to a program that runs with its owner's permissions.

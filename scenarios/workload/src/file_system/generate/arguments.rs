@@ -52,8 +52,12 @@ impl Generator<'_> {
         match self.rng.below(60) {
             0 => MISSING_PREFIX.into(),
             1 => self.past(),
-            _ => format!("{}/{}", self.directory(), one_of(self.rng, &FILES[..self.names])),
+            _ => format!("{}/{}", self.directory(), self.file_name()),
         }
+    }
+
+    pub(super) fn file_name(&mut self) -> &'static str {
+        one_of(self.rng, &FILES[..self.names])
     }
 
     pub(super) fn any_path(&mut self) -> String {
@@ -143,6 +147,7 @@ impl Generator<'_> {
             precondition: one_of(self.rng, &[Anything, Anything, Nothing, CurrentContent, OtherContent]),
             metadata: if self.chance(1, 5) { String::new() } else { format!("etag {}", self.rng.below(100)) },
             as_new: self.chance(1, 3),
+            lock: None,
         }
     }
 

@@ -22,6 +22,8 @@ pub enum Topic {
     Holds,
     Locks,
     Queries,
+    Versions,
+    ObjectLock,
 }
 
 /// What the generator draws. Most kinds stand for the call of the same name.
@@ -72,12 +74,25 @@ pub enum Kind {
     EndLease,
     Lock,
     Look,
+    Versioning,
+    /// A change of a bucket's default retention or of its limit.
+    ObjectLock,
+    /// A small object.
+    StoreVersion,
+    /// The file of a large object, and its publication.
+    Stage,
+    PublishVersion,
+    /// A download that outlasts an overwrite.
+    OpenVersion,
+    AddMarker,
+    RemoveVersion,
+    LockVersion,
     Query(Query),
 }
 
 /// The relative frequencies within each topic.
 #[rustfmt::skip]
-const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
+const KINDS: [(Topic, &[(Kind, u64)]); 15] = {
     use Kind::*;
     use crate::file_system::Query as Q;
     [
@@ -97,6 +112,10 @@ const KINDS: [(Topic, &[(Kind, u64)]); 13] = {
         (Topic::Locks, &[(Lock, 6)]),
         (Topic::Queries, &[(Query(Q::Stat), 5), (Query(Q::List), 4), (Query(Q::Read), 7), (Query(Q::SmallFiles), 1),
                            (Query(Q::Locations), 5), (Look, 1)]),
+        (Topic::Versions, &[(StoreVersion, 12), (Versioning, 3), (Stage, 5), (PublishVersion, 1), (AddMarker, 6),
+                            (RemoveVersion, 10), (OpenVersion, 2), (Query(Q::Versions), 4), (Query(Q::Version), 2),
+                            (Query(Q::HistoryUsage), 1), (Query(Q::Read), 2)]),
+        (Topic::ObjectLock, &[(LockVersion, 12), (ObjectLock, 3), (RemoveVersion, 6)]),
     ]
 };
 
@@ -114,6 +133,8 @@ impl Kind {
     pub(super) fn root_percent(self) -> u64 {
         match self {
             Kind::Quota | Kind::Feed | Kind::Promote | Kind::Demote => 90,
+            Kind::Versioning | Kind::ObjectLock | Kind::RemoveVersion | Kind::LockVersion => 90,
+            Kind::Query(Query::Version) => 90,
             Kind::Chown | Kind::Snapshot | Kind::RestoreSnapshot | Kind::Class => 50,
             Kind::Mode | Kind::AccessAcl | Kind::DefaultAcl | Kind::Xattr => 30,
             _ => 0,
@@ -138,6 +159,10 @@ impl Weights {
         let mut weights = Vec::new();
         for (topic, kinds) in KINDS {
             let is_emphasized = settings.emphasized.contains(&topic);
+            if !is_emphasized && matches!(topic, Topic::Versions | Topic::ObjectLock) {
+                // Nothing is drawn for these, so that they do not change the runs of other seeds.
+                continue;
+            }
             let factor = match (topic, one_of(rng, &TOPIC_FACTORS)) {
                 _ if settings.excluded.contains(&topic) => 0,
                 _ if is_emphasized => EMPHASIS,

@@ -4,8 +4,8 @@ use cairn_core::message::StreamOpening;
 
 use super::leases::Leases;
 use super::{Node, SNAPSHOTS, State, is_handle, is_in_snapshot, parent};
-use crate::file_system::call::{HELD_PREFIX, MISSING_PREFIX, PAST_PREFIX, Role};
-use crate::file_system::{Attempt, Call, Query};
+use crate::file_system::call::{BUCKET_PREFIX, HELD_PREFIX, MISSING_PREFIX, PAST_PREFIX, Role, STAGED};
+use crate::file_system::{Attempt, BucketAction, Call, KeyAction, KeyChange, Precondition, Query, Term};
 
 /// Returns one of `candidates`, selected by the hash of `key`, unless that is meant not to exist.
 fn choose<T>(key: &str, salt: u8, candidates: impl IntoIterator<Item = T>) -> Option<T> {
@@ -34,6 +34,7 @@ impl State {
         {
             first.insert_str(0, PAST_PREFIX);
         }
+        self.adapt_to_bucket(&mut attempt);
         let is_in_place = matches!(&attempt.call, Call::Publish { from, to, .. } if from == to);
         for (path, role) in attempt.call.paths_mut() {
             if let Some(adapted) = self.adapt_path(path, role, salt, attempt.is_literal) {
@@ -44,10 +45,22 @@ impl State {
             self.adapt_call(&mut attempt.call, salt);
         }
         match &mut attempt.call {
-            Call::Publish { from, to, .. } if is_in_place => to.clone_from(from),
+            Call::Publish { from, to, metadata, .. } if is_in_place => {
+                to.clone_from(from);
+                // Usually only the tags of a version change.
+                if let Some(first) =
+                    self.first_line_of_metadata(to).filter(|_| self.is_guarded(to) && salt % 4 != 1)
+                {
+                    *metadata = format!("{first}\n{metadata}");
+                }
+            }
             Call::DeleteFiles { files } => {
                 files.sort();
                 files.dedup_by(|a, b| a.0 == b.0);
+            }
+            Call::ChangeVersions { bucket, changes } => self.adapt_key_changes(bucket, changes),
+            Call::Publish { from, .. } if from == STAGED && !attempt.is_literal => {
+                self.node(from).into_iter().for_each(|node| attempt.user.clone_from(&node.rights.owner));
             }
             // A request by path has only milliseconds since 1970.
             Call::Touch { seconds, nanos, .. } if *seconds < 0 || !nanos.is_multiple_of(1_000_000) => {
@@ -64,6 +77,64 @@ impl State {
             attempt.user = holder.into();
         }
         attempt
+    }
+
+    /// Selects the bucket of a call. If there is none, or it lacks object lock, root usually enables that instead.
+    fn adapt_to_bucket(&self, attempt: &mut Attempt) {
+        let salt = attempt.variant;
+        let needs_lock = match &attempt.call {
+            Call::Publish { lock, .. } => lock.is_some(),
+            Call::ChangeVersions { changes, .. } => {
+                matches!(
+                    changes.first().map(|change| change.action),
+                    Some(KeyAction::Retain(_) | KeyAction::LegalHold(_))
+                )
+            }
+            _ => false,
+        };
+        let mut paths = attempt.call.paths_mut().into_iter();
+        let Some((path, _)) = paths.find(|(path, _)| path.starts_with(BUCKET_PREFIX)) else { return };
+        let buckets = self.buckets().filter(|bucket| self.is_guarded(bucket) || salt.is_multiple_of(4));
+        let bucket = choose("", salt, buckets.map(String::as_str));
+        let directories = ["/d0", "/d0", "/d0", "/d0", "/d0/d1", "/d0/d1", "/d1", ""].into_iter();
+        let is_usable = |path: &&str| self.is_directory(path) && self.standby_above(path).is_none();
+        let directory =
+            bucket.or_else(|| choose("", salt, directories.filter(is_usable))).unwrap_or_default();
+        path.replace_range(..BUCKET_PREFIX.len(), directory);
+        let action = match bucket {
+            _ if attempt.is_literal => return,
+            None if salt % 3 == 1 => BucketAction::Suspend,
+            None => BucketAction::Enable,
+            Some(bucket) if !needs_lock || self.bucket(bucket).has_object_lock => return,
+            Some(bucket) if self.bucket(bucket).is_suspended => BucketAction::Enable,
+            Some(_) => {
+                BucketAction::Lock((salt % 3 != 1).then_some(Term { is_compliance: salt > 127, days: 1 }))
+            }
+        };
+        *attempt = Attempt::by("root", Call::Versioning { directory: directory.into(), action });
+    }
+
+    /// Selects the versions of a request. Most exist, and half are the newest of their keys.
+    fn adapt_key_changes(&self, bucket: &str, changes: &mut [KeyChange]) {
+        let keys = self.keys(bucket);
+        let mut earlier = Vec::new();
+        for KeyChange { key, version, action, .. } in changes {
+            let salt = *version as u8;
+            if !matches!(action, KeyAction::Delete(_)) && !keys.contains_key(key.as_str()) && salt % 8 != 1 {
+                *key = choose(key, salt, keys.keys()).map_or(key.clone(), |key| (*key).into());
+            }
+            let ids = keys.get(key.as_str()).into_iter().flatten().map(|(_, version)| version.id.0);
+            *version = match salt % 16 {
+                0 => 0,
+                3 => 1,
+                _ => choose(key, salt, ids.take(if salt % 2 == 0 { 1 } else { usize::MAX })).unwrap_or(0),
+            };
+            // The session asks for the current content before it sends the request.
+            if matches!(action, KeyAction::Delete(_)) && earlier.contains(key) {
+                *action = KeyAction::Delete(Precondition::Anything);
+            }
+            earlier.push(key.clone());
+        }
     }
 
     fn adapt_path(&self, path: &str, role: Role, salt: u8, is_literal: bool) -> Option<String> {
@@ -153,6 +224,17 @@ impl State {
             Call::Promote { directory, .. } | Call::Query { path: directory, what: Query::Verify } => {
                 *directory = choose(directory, salt, self.standbys.keys().filter_map(path_of))
                     .unwrap_or(directory.clone());
+            }
+            Call::Versioning { directory, .. } if !salt.is_multiple_of(4) => {
+                choose(directory, salt, self.buckets())
+                    .into_iter()
+                    .for_each(|bucket| directory.clone_from(bucket));
+            }
+            // Often a download whose version is no longer current.
+            Call::Query { path, what: Query::Read } if salt % 4 == 3 => {
+                let noncurrent =
+                    self.names.keys().filter(|name| self.is_in_history(name) && !self.is_directory(name));
+                choose(path, salt, noncurrent).into_iter().for_each(|version| path.clone_from(version));
             }
             // Usually a switchover or a failback.
             Call::Demote { directory } if !salt.is_multiple_of(8) => {

@@ -258,6 +258,8 @@ impl State {
     fn on_written(&mut self, user: &Identity, id: NodeId) {
         let node = self.node_mut(id);
         node.xattrs.remove(Xattr::CAPABILITY);
+        // An id from a former bucket must not stand for other data.
+        node.version = super::Version::default();
         if !is_root(user) {
             node.rights.clear_set_id(user);
         }

@@ -6,9 +6,11 @@
 mod adapt;
 mod attributes;
 mod data;
+mod guard;
 mod leases;
 mod lookup;
 mod names;
+mod object_lock;
 mod predict;
 mod quotas;
 pub mod rights;
@@ -18,12 +20,13 @@ mod standbys;
 mod tests;
 mod trash;
 mod tree;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::message::{FileKind, Identity, Keeping, QuotaLimits};
+use cairn_core::message::{FileKind, Identity, Keeping, QuotaLimits, VersionId, Versioning};
 use cairn_core::time::UnixNs;
 
 pub(super) use self::data::data_changes;
@@ -34,6 +37,8 @@ pub(super) use self::quotas::Totals;
 use self::rights::Rights;
 use self::standbys::Standby;
 pub(super) use self::tree::{Entry, Tree, Trees};
+pub(super) use self::versions::{Version, history_of, is_reserved};
+use super::environment::WallTime;
 
 /// Identifies a node in the model. It is unrelated to the cluster's ids.
 pub(super) type NodeId = u32;
@@ -49,6 +54,9 @@ pub(super) struct Node {
     pub(super) modified: Time,
     /// Whether it may have had a second name.
     pub(super) was_linked: bool,
+    /// The state of a directory that is a versioned bucket.
+    pub(super) versioning: Option<Versioning>,
+    pub(super) version: Version,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -68,7 +76,7 @@ pub(super) struct File {
     pub(super) may_have_tail: bool,
 }
 
-/// A modification time. The model has no clock.
+/// A modification time. The model does not know the masters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Time {
     /// A user has set it.
@@ -91,6 +99,10 @@ pub(super) enum Refusal {
     ReadOnly,
     HasSnapshots,
     PreconditionFails,
+    /// It would bypass the history of a versioned bucket.
+    Versioned,
+    /// A retention or a legal hold protects the version.
+    Locked,
     Invalid(&'static str),
 }
 
@@ -118,6 +130,14 @@ pub(super) struct State {
     pub(super) leases: leases::Leases,
     /// The names that the last call has given to existing nodes, which sets their change time.
     pub(super) new_names: Vec<String>,
+    /// The highest id that a version has had.
+    last_version: VersionId,
+    /// The version that the current call has displaced, until it has added the new one.
+    just_retired: Option<NodeId>,
+    /// The new versions whose retention ends at a time that the model has only estimated.
+    estimated: BTreeSet<NodeId>,
+    /// When the current call has begun.
+    pub(super) wall_time: WallTime,
     /// Whether the last call may also be rejected, because of something that the model does not know.
     may_be_refused: bool,
     /// Numbers the nodes and the stamps.
@@ -172,6 +192,10 @@ impl Default for State {
             trash: trash::Trash::default(),
             leases: leases::Leases::default(),
             new_names: Vec::new(),
+            last_version: VersionId::NULL,
+            just_retired: None,
+            estimated: BTreeSet::new(),
+            wall_time: WallTime::default(),
             may_be_refused: false,
             counter: 0,
         };
@@ -207,7 +231,16 @@ impl State {
         let id = self.next_number();
         let metadata = Some(String::new());
         let modified = Time::Stamp(id);
-        let node = Node { kind, rights, xattrs: BTreeMap::new(), metadata, modified, was_linked: false };
+        let node = Node {
+            kind,
+            rights,
+            xattrs: BTreeMap::new(),
+            metadata,
+            modified,
+            was_linked: false,
+            versioning: None,
+            version: Version::default(),
+        };
         self.nodes.insert(id, Arc::new(node));
         id
     }

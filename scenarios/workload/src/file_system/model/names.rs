@@ -97,6 +97,8 @@ impl State {
             // A hold does not entitle to a new name.
             require(self.names_of(id).any(|name| self.check_search(user, name).is_ok()), Refusal::Missing)?;
             self.node_mut(id).was_linked = true;
+            // A file with several names has no id of its own, whatever a former bucket gave it.
+            self.node_mut(id).version = super::Version::default();
         }
         self.check_free(user, to)?;
         self.attach_node(to, id);
@@ -127,7 +129,7 @@ impl State {
         self.may_be_refused = files.iter().any(|(path, _)| is_in_snapshot(path));
         for (path, precondition) in files {
             let is_file = self.removable(user, path).is_ok() && !self.is_directory(path);
-            if is_file && *precondition != Precondition::OtherContent {
+            if is_file && !self.is_guarded(path) && *precondition != Precondition::OtherContent {
                 self.discard(user, path, Removal::Trash);
             }
         }

@@ -5,9 +5,12 @@ use cairn_core::time::UnixNs;
 use super::data::{Existing, data_changes};
 use super::names::{Removal, Semantics};
 use super::quotas::QuotaVerdict;
-use super::{Allowed, File, Refusal, State, is_in_snapshot, lock_of, require};
+use super::{
+    Allowed, File, Refusal, State, history_of, is_in_snapshot, is_reserved, lock_of, parent, require,
+};
 use crate::content::Content;
-use crate::file_system::{Attempt, Call, EditStep};
+use crate::file_system::environment::Accuracy;
+use crate::file_system::{Attempt, Call, EditStep, KeyAction, KeyChange};
 
 /// The name that an unnamed file has while its quota is judged.
 const UNNAMED: &str = "/unnamed";
@@ -61,7 +64,13 @@ impl Prediction {
 impl State {
     pub(in crate::file_system) fn predict(&self, attempt: &Attempt) -> Prediction {
         let before = &State { new_names: Vec::new(), may_be_refused: false, ..self.clone() };
+        if let Err(refusal) = before.check_guard(attempt) {
+            return Prediction::default().refuse(before, refusal);
+        }
         match &attempt.call {
+            Call::ChangeVersions { bucket, changes } => {
+                return before.predict_key_changes(attempt, bucket, changes);
+            }
             Call::Edit { file, steps } => return before.predict_edit(attempt, file, steps),
             Call::Append { file, content, mistaken } => {
                 return before.predict_append(attempt, file, *content, *mistaken);
@@ -81,6 +90,41 @@ impl State {
         };
         after.names.retain(|path, _| !path.ends_with(UNNAMED));
         if prediction.step(before, Ok(&after), verdict) { prediction.finish(after) } else { prediction }
+    }
+
+    pub(in crate::file_system) fn predict_key_change(
+        &self,
+        attempt: &Attempt,
+        bucket: &str,
+        change: &KeyChange,
+    ) -> Prediction {
+        let mut prediction = Prediction::default();
+        let mut after = State { new_names: Vec::new(), may_be_refused: false, ..self.clone() };
+        if let Err(refusal) = after.change_key(&attempt.identity(), bucket, change) {
+            return prediction.refuse(self, refusal);
+        }
+        // A full bucket can be emptied, so only a marker that retires no file needs room.
+        let has_file = self.node(&format!("{bucket}{}", change.key)).is_some_and(|node| !node.is_directory());
+        let needs_room = matches!(change.action, KeyAction::Delete(_)) && !has_file;
+        let verdict = if needs_room { self.quota_verdict(&after, false) } else { QuotaVerdict::Fits };
+        if prediction.step(self, Ok(&after), verdict) { prediction.finish(after) } else { prediction }
+    }
+
+    /// Predicts a request that fails as a whole. The session judges each result of one that succeeds.
+    fn predict_key_changes(&self, attempt: &Attempt, bucket: &str, changes: &[KeyChange]) -> Prediction {
+        if let Err(refusal) = self.check_version_changes(&attempt.identity(), bucket) {
+            return Prediction::default().refuse(self, refusal);
+        }
+        let mut states = vec![self.clone()];
+        for change in changes {
+            let next = states.iter().flat_map(|state| {
+                let Prediction { succeeded, refused, over_quota, .. } =
+                    state.predict_key_change(attempt, bucket, change);
+                refused.into_iter().chain(over_quota).take(1).chain(succeeded)
+            });
+            states = next.collect();
+        }
+        Prediction { interrupted: [vec![self.clone()], states].concat(), ..Prediction::default() }
     }
 
     /// The master seals the tail first, and then applies the changes up to the first one that it rejects.
@@ -163,7 +207,7 @@ impl State {
                 let id = self.store(attempt, path, file, Existing::of(*replace, *overwrite))?;
                 self.node_mut(id).metadata =
                     (!attempt.is_native()).then(|| metadata.clone().unwrap_or_default());
-                Ok(())
+                self.add_version(user, path, None)
             }
             Call::Concat { sources, to, replace, overwrite, .. } => {
                 let file = self.concatenate(user, sources)?;
@@ -193,11 +237,12 @@ impl State {
             }
             Call::Rename { from, to, replace } => self.rename(user, (from, to), *replace, Semantics::Library),
             Call::Exchange { first, second } => self.exchange(user, first, second),
-            Call::Publish { from, to, precondition, metadata, as_new } => {
+            Call::Publish { from, to, precondition, metadata, as_new, lock } => {
                 let id = self.publish(user, (from, to), *precondition, metadata)?;
                 if *as_new {
                     require(from != to, Refusal::Invalid("a file is renewed only by a move"))?;
                     self.renew_rights(attempt, id, to)?;
+                    self.add_version(user, to, *lock)?;
                 }
                 Ok(())
             }
@@ -246,7 +291,10 @@ impl State {
             Call::Lock { file, owner, is_exclusive, range } => {
                 self.lock(user, file, &lock_of(*owner, *is_exclusive, *range))
             }
-            Call::Edit { .. } | Call::Append { .. } => unreachable!("these have several steps"),
+            Call::Versioning { directory, action } => self.set_versioning(user, directory, *action),
+            Call::Edit { .. } | Call::Append { .. } | Call::ChangeVersions { .. } => {
+                unreachable!("these have several steps")
+            }
             // The session checks these itself.
             Call::Mirror { .. }
             | Call::Open { .. }
@@ -266,6 +314,8 @@ impl State {
             Call::Edit { file, .. } | Call::Append { file, .. } => {
                 self.changeable(user, file, true).map(drop)
             }
+            Call::ChangeVersions { bucket, .. } => self.check_version_changes(user, bucket),
+            _ if self.check_guard(attempt).is_err() => return false,
             _ => self.clone().apply(attempt),
         };
         use Refusal::*;
@@ -282,7 +332,29 @@ impl State {
         let is_inside_standby = |path: &str| self.standby_above(path).is_some_and(|standby| standby != path);
         let is_in_cycle =
             |path: &str| self.standby_above(path).is_some_and(|standby| self.has_open_cycle_below(standby));
+        // Whether a request by id still finds a noncurrent version depends on the clock and on its key's path.
+        let may_have_left = |path: &String| {
+            let names = self.id(path).into_iter().flat_map(|id| self.names_of(id));
+            names
+                .filter_map(|name| self.key_path(name))
+                .any(|key| self.wall_time.accuracy == Accuracy::Stepped || !self.is_directory(parent(&key)))
+        };
+        // A marker never had that path.
+        let is_marker = |path: &String| self.node(path).is_some_and(|node| node.version.is_marker);
+        if attempt.user != "root"
+            && attempt.call.paths().iter().any(|path| may_have_left(path) || is_marker(path))
+        {
+            return false;
+        }
         match &attempt.call {
+            // The design does not say what becomes of files that have reserved names already.
+            Call::Versioning { directory, .. } if !self.is_guarded(directory) => {
+                !self.below(directory).any(|(path, _)| is_reserved(path))
+                    || self.id(&history_of(directory, "")).is_some()
+            }
+            Call::Publish { from, to, .. } if from == to && self.has_guarded_name(to) => {
+                self.first_line_of_metadata(to).is_some()
+            }
             Call::Restore { path, .. } => self.trash.is_predictable(user, path),
             Call::Purge { path } => {
                 self.trash.is_predictable(user, path) && self.trash.latest(path).is_some()
@@ -292,6 +364,8 @@ impl State {
                 let has_settings = self.below(directory).skip(1).any(|(path, _)| self.is_pinned(path));
                 !directory.is_empty() && !self.has_links_across(directory) && !has_settings
             }
+            // The mirror would create its target, and then fail to demote it.
+            Call::Mirror { target, .. } if self.is_guarded(target) && self.id(target).is_none() => false,
             Call::Mirror { source, .. } => {
                 let has_nested_standby =
                     self.below(source).skip(1).any(|(path, _)| self.standby(path).is_some());
@@ -312,6 +386,7 @@ impl State {
                 !is_in_snapshot(file)
                     && self.standby_above(file).is_none()
                     && self.is_search_by_id_known(user, file)
+                    && (attempt.user == "root" || !self.has_name_in_history(file))
             }
             _ => true,
         }

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::content::Content;
-use crate::file_system::{Attempt, Call, EmptyNode};
+use crate::file_system::{Attempt, BucketAction, Call, EmptyNode, KeyAction, KeyChange, Term};
 
 fn store(path: &str, length: u32) -> Call {
     let content = Content { number: length, length };
@@ -64,4 +64,40 @@ fn denied_call_is_worth_making_but_one_on_a_missing_name_is_not() {
     let state = after([("root", store("/d/f", 10))]);
     assert!(!state.is_pointless(&Attempt::by("ann", chmod("/d/f", 0o777))));
     assert!(state.is_pointless(&Attempt::by("ann", chmod("/d/missing", 0o777))));
+}
+
+fn versioning(action: BucketAction) -> (&'static str, Call) {
+    ("root", Call::Versioning { directory: "/d".into(), action })
+}
+
+fn put_object(length: u32) -> (&'static str, Call) {
+    let content = Content { number: length, length };
+    let metadata = Some(String::new());
+    ("root", Call::Store { path: "/d/f".into(), content, replace: true, overwrite: false, metadata })
+}
+
+#[test]
+fn suspended_bucket_replaces_only_the_null_version() {
+    let enabled = [put_object(1), versioning(BucketAction::Enable), put_object(2)];
+    let state = after(enabled.into_iter().chain([versioning(BucketAction::Suspend), put_object(3)]));
+    let lengths =
+        state.versions_of("/d", "/f").into_iter().map(|(path, _)| state.node(&path).unwrap().length());
+    assert_eq!(Vec::from_iter(lengths), [3, 2]);
+    assert_eq!(state.trash.entries().len(), 1);
+    assert!(!allows(&state, "root", store("/d/f", 4)) && !allows(&state, "root", delete("/d")));
+}
+
+#[test]
+fn only_a_governance_retention_can_be_bypassed() {
+    for is_compliance in [false, true] {
+        let lock = BucketAction::Lock(Some(Term { is_compliance, days: 1 }));
+        let state = after([versioning(BucketAction::Enable), versioning(lock), put_object(1)]);
+        let version = state.versions_of("/d", "/f")[0].1.id.0;
+        let removes = |bypasses_governance| {
+            let change =
+                KeyChange { key: "/f".into(), version, action: KeyAction::Remove, bypasses_governance };
+            state.predict_key_change(&Attempt::by("root", Call::Look), "/d", &change).succeeded.is_some()
+        };
+        assert_eq!([false, true].map(removes), [false, !is_compliance]);
+    }
 }

@@ -104,18 +104,22 @@ impl Trash {
 
 impl State {
     pub(super) fn discard(&mut self, user: &Identity, path: &str, removal: Removal) {
-        let node = &self.nodes[&self.names[path]];
-        let owner = (!node.was_linked || node.is_directory()).then(|| node.rights.owner.clone());
-        let names = Some(self.detach(path));
-        if removal == Removal::Trash {
-            self.trash.entries.push(Deleted {
-                path: path.into(),
-                id: None,
-                by: user.user.clone(),
-                owner,
-                names,
-            });
+        // The guard lets only a new version get this far with a current one.
+        if self.retire(path) {
+            return;
         }
+        let names = self.detach(path);
+        if removal == Removal::Trash {
+            self.add_to_trash(user, path, names);
+        }
+    }
+
+    /// `names` is a subtree, keyed by relative paths.
+    pub(super) fn add_to_trash(&mut self, user: &Identity, path: &str, names: BTreeMap<String, NodeId>) {
+        let node = &self.nodes[&names[""]];
+        let owner = (!node.was_linked || node.is_directory()).then(|| node.rights.owner.clone());
+        let by = user.user.clone();
+        self.trash.entries.push(Deleted { path: path.into(), id: None, by, owner, names: Some(names) });
     }
 
     /// Removes the latest entry of a path from the trash. A request by path skips those of other users.

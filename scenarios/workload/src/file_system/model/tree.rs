@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use cairn_core::message::{HISTORY_DIRECTORY, Identity};
+
+use super::rights::is_root;
 use super::{Kind, Node, NodeId, State, is_within, parent};
+use crate::file_system::environment::Accuracy;
 use crate::file_system::model::lookup::ancestors;
 
 /// A name, and what it leads to.
@@ -43,6 +47,9 @@ pub(in crate::file_system) trait Trees {
     /// Returns the paths whose entries do not [look like](Entry::looks_like) each other.
     fn differences<'a>(&'a self, other: &'a Tree) -> impl Iterator<Item = &'a String>;
 
+    /// Returns the tree that a user's listings show. Only root sees the history of a bucket.
+    fn listed_for(self, user: &Identity) -> Tree;
+
     /// Returns the copy that a mirror makes, without the names that match `exclude`.
     fn mirrored(&self, exclude: Option<&str>) -> Tree;
 }
@@ -58,8 +65,18 @@ impl Trees for Tree {
         paths.filter(|path| !self.get(*path).zip(other.get(*path)).is_some_and(|(a, b)| a.looks_like(b)))
     }
 
+    fn listed_for(mut self, user: &Identity) -> Tree {
+        let buckets = self.iter().filter(|(_, entry)| entry.node.versioning.is_some() && !is_root(user));
+        let hidden = Vec::from_iter(buckets.map(|(bucket, _)| super::history_of(bucket, "")));
+        self.retain(|path, _| !hidden.iter().any(|history| is_within(path, history)));
+        self
+    }
+
     fn mirrored(&self, exclude: Option<&str>) -> Tree {
-        let is_excluded = |name: &str| exclude.is_some_and(|pattern| pattern == "*" || pattern == name);
+        // The patterns apply to the keys in a history, and not to its own name.
+        let is_excluded = |name: &str| {
+            name != HISTORY_DIRECTORY && exclude.is_some_and(|pattern| pattern == "*" || pattern == name)
+        };
         let is_included = |(path, _): &(&String, &Entry)| !path.split('/').skip(1).any(is_excluded);
         let copy = |(path, entry): (&String, &Entry)| {
             let names = self.iter().filter(is_included).filter(|(_, other)| other.id == entry.id);
@@ -118,7 +135,10 @@ impl State {
         for (path, entry) in tree {
             let id = *ids.entry(entry.id).or_insert(self.counter + 1);
             self.counter += 1;
-            self.nodes.insert(id, Arc::new(Node { was_linked: true, ..(*entry.node).clone() }));
+            let mut node = Node { was_linked: true, ..(*entry.node).clone() };
+            // The cluster stores the lock anew.
+            node.version.is_doubtful |= self.wall_time.accuracy == Accuracy::Stepped;
+            self.nodes.insert(id, Arc::new(node));
             self.names.insert(format!("{top}{path}"), id);
         }
         self.trash.forget();

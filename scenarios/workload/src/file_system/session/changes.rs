@@ -68,6 +68,14 @@ impl Workspace {
                 return Ok(Outcome::Done);
             }
         }
+        if let Some(after) = succeeded.as_ref().filter(|_| sent.is_ok())
+            && let Some(path) = self.state.lost_locked_version(after, attempt)
+        {
+            return violation(
+                path,
+                "it is locked, but the call has removed it, changed it or ended its protection",
+            );
+        }
         let (states, outcome) = match &sent {
             Ok(_) if succeeded.is_none() => {
                 return violation(&self.top, format!("the call has succeeded: {obstacle}"));
@@ -92,7 +100,11 @@ impl Workspace {
         }
         match (sent, attempt.call.result_path()) {
             (Err(Failure::Unknown(error)), _) => return Err(Stop::Abandon(error)),
-            (Ok(Some(status)), Some(path)) => self.check_reply(attempt, &path, &status)?,
+            (Ok(Some(status)), Some(path)) => {
+                let version = status.version.as_deref().copied();
+                self.state.adopt_ids(version).or_else(|text| violation(&path, text))?;
+                self.check_reply(attempt, &path, &status)?
+            }
             _ => {}
         }
         Ok(outcome)

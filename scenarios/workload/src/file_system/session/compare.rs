@@ -13,7 +13,7 @@ use super::{Checked, Workspace, violation};
 use crate::file_system::environment::Attributes;
 use crate::file_system::model::rights::{READ, Rights};
 use crate::file_system::model::{
-    Entry, File, Kind, NodeId, SNAPSHOTS, State, Time, Tree, Trees, is_handle, parent,
+    Entry, File, Kind, NodeId, SNAPSHOTS, State, Time, Tree, Trees, Version, is_handle, parent,
 };
 use crate::file_system::{Attempt, Call, identity};
 
@@ -40,8 +40,9 @@ pub(super) fn same_xattrs(
     actual: &[Xattr],
     expected: impl IntoIterator<Item = (String, String)>,
 ) -> Compared {
-    let actual =
-        actual.iter().map(|xattr| (xattr.name.clone(), String::from_utf8_lossy(&xattr.value).into_owned()));
+    // Those of versions are compared in their decoded form.
+    let actual = actual.iter().filter(|xattr| !xattr.name.starts_with(Xattr::CAIRN));
+    let actual = actual.map(|xattr| (xattr.name.clone(), String::from_utf8_lossy(&xattr.value).into_owned()));
     same("set of extended attributes", Vec::from_iter(actual), Vec::from_iter(expected))
 }
 
@@ -115,6 +116,10 @@ impl Learned {
         let has_security_xattrs = node.xattrs.keys().any(|name| name.starts_with(Xattr::SECURITY));
         same("flag for security attributes", status.has_security_xattrs, has_security_xattrs)?;
         same("flag for a capability", status.has_capability, node.xattrs.contains_key(Xattr::CAPABILITY))?;
+        same("versioning", status.versioning.as_deref(), node.versioning.as_ref())?;
+        let seen = status.version.as_deref().copied().unwrap_or_default();
+        let Version { id, lock, .. } = node.version;
+        same("version", (seen.id(), seen.lock), (id, lock))?;
         // Until a tail is sealed, the time is its primary's estimate.
         if !status.growing {
             self.check_time(node.modified, status.modified_at())?;
@@ -202,7 +207,10 @@ impl Learned {
         Ok(())
     }
 
-    fn check_state(&mut self, state: &State, observation: &Observation) -> Compared {
+    fn check_state(&mut self, state: &mut State, observation: &Observation) -> Compared {
+        state.adopt_ids(
+            observation.live.values().filter_map(|seen| seen.status.version.as_deref().copied()),
+        )?;
         let mut live = state.tree("");
         let handles = observation.live.keys().filter(|path| is_handle(path));
         live.extend(handles.filter_map(|handle| Some((handle.clone(), state.entry(handle)?))));
@@ -258,17 +266,18 @@ impl Workspace {
     pub(super) async fn compare(&mut self, depth: Depth) -> Checked {
         let observation = self.observe(&depth).await?;
         if self.possible.is_empty() {
-            let compared = self.learned.check_state(&self.state, &observation);
+            let compared = self.learned.check_state(&mut self.state, &observation);
             self.state.new_names.clear();
             return compared.map_err(super::Stop::Violation);
         }
         let mut mismatches = Vec::new();
         for (index, state) in self.possible.iter().enumerate().rev() {
             let mut learned = self.learned.clone();
-            match learned.check_state(state, &observation) {
+            let mut state = state.clone();
+            match learned.check_state(&mut state, &observation) {
                 Ok(()) => {
                     self.learned = learned;
-                    self.state = state.clone();
+                    self.state = state;
                     self.possible.drain(..index);
                     return Ok(());
                 }

@@ -12,7 +12,7 @@ use super::queries::answered;
 use super::{Checked, Library, Workspace, expect, violation};
 use crate::file_system::Attempt;
 use crate::file_system::model::rights::is_root;
-use crate::file_system::model::{Entry, NodeId, Refusal, Tree, is_within};
+use crate::file_system::model::{Entry, NodeId, Refusal, Tree, is_reserved, is_within};
 use crate::perform::{RequestResult, master, unexpected};
 
 /// Events per request.
@@ -40,12 +40,15 @@ fn is_current(indexed: &Entry, actual: &Entry) -> bool {
 }
 
 impl Consumer {
-    fn apply(&mut self, event: &FeedEvent, tree: &Tree) -> Result<(), String> {
+    fn apply(&mut self, event: &FeedEvent, tree: &Tree, history: &Tree) -> Result<(), String> {
         if event.cursor != (FeedCursor { sequence: self.cursor.sequence + 1, ..self.cursor }) {
             return Err(format!("{event:?} follows cursor {}", self.cursor));
         }
         self.cursor = event.cursor;
         let path = if event.path.is_empty() { String::new() } else { format!("/{}", event.path) };
+        if history.contains_key(&path) {
+            return Err(format!("{event:?} is in the history of a bucket"));
+        }
         if let Some(old_path) = &event.old_path {
             self.index.retain(|other, _| !is_within(other, &format!("/{old_path}")));
         }
@@ -141,7 +144,9 @@ impl Workspace {
     }
 
     async fn catch_up(&self, id: NodeId, directory: &str, mut consumer: Consumer) -> Checked<Consumer> {
-        let tree = self.state.tree(directory);
+        let is_history =
+            |(path, _): &(String, Entry)| self.state.is_in_history(&format!("{directory}{path}"));
+        let (history, tree): (Tree, Tree) = self.state.tree(directory).into_iter().partition(is_history);
         let mut events = Vec::new();
         loop {
             let start = FeedStart::Cursor(consumer.cursor);
@@ -156,7 +161,7 @@ impl Workspace {
             };
             page.events
                 .iter()
-                .try_for_each(|event| consumer.apply(event, &tree))
+                .try_for_each(|event| consumer.apply(event, &tree, &history))
                 .or_else(|text| violation(directory, text))?;
             if page.next != consumer.cursor {
                 return violation(
@@ -185,7 +190,7 @@ impl Workspace {
                 .zip(tree.get(*path))
                 .is_some_and(|(indexed, actual)| is_current(indexed, actual))
         };
-        match index.keys().chain(tree.keys()).find(is_wrong) {
+        match index.keys().chain(tree.keys()).filter(|path| !is_reserved(path)).find(is_wrong) {
             Some(path) => {
                 violation(directory, format!("its feed has not reported the change of {path:?}: {events:?}"))
             }

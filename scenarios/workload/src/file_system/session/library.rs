@@ -68,11 +68,13 @@ impl Workspace {
             Call::Append { file, content, mistaken } => self.append(user, file, *content, *mistaken).await,
             Call::Store { .. } => self.store(attempt).await,
             Call::Concat { sources, .. } => self.concat(attempt, sources).await,
-            Call::ConcatInto { .. } => self.send_request(attempt).await.map_err(|failure| match failure {
-                // A mount releases its holds in the background.
-                Failure::Refused(error @ MasterError::Taken { .. }) => Failure::NoEffect(error.into()),
-                failure => failure,
-            }),
+            Call::ConcatInto { .. } | Call::Versioning { .. } => {
+                self.send_request(attempt).await.map_err(|failure| match failure {
+                    // A mount releases its holds in the background.
+                    Failure::Refused(error @ MasterError::Taken { .. }) => Failure::NoEffect(error.into()),
+                    failure => failure,
+                })
+            }
             Call::DeleteFiles { files } => {
                 self.delete_files(user, files, prediction.succeeded.as_ref()).await
             }
@@ -153,13 +155,19 @@ impl Workspace {
             Call::Exchange { first, second } => {
                 R::Exchange { first: absolute(&first), second: absolute(&second) }
             }
-            Call::Publish { from, to, precondition, metadata: notes, as_new } => {
+            Call::Publish { from, to, precondition, metadata: notes, as_new, lock } => {
                 let replaces = self.replaces(&to, precondition).await?;
-                if as_new {
+                if let Some(lock) = lock {
+                    let lock = lock.beginning(self.state.wall_time.now);
+                    R::PublishLocked { from: absolute(&from), to: absolute(&to), replaces, notes, mode, lock }
+                } else if as_new {
                     R::PublishNew { from: absolute(&from), to: absolute(&to), replaces, notes, mode }
                 } else {
                     R::Publish { from: absolute(&from), to: absolute(&to), replaces, notes }
                 }
+            }
+            Call::Versioning { directory, action } => {
+                R::SetVersioning { path: absolute(&directory), action: action.to_protocol() }
             }
             Call::Restore { path, to } => {
                 let entry =
@@ -265,7 +273,7 @@ impl Workspace {
         })
     }
 
-    async fn replaces(&self, path: &str, precondition: Precondition) -> Result<Replaces, Failure> {
+    pub(super) async fn replaces(&self, path: &str, precondition: Precondition) -> Result<Replaces, Failure> {
         Ok(match precondition {
             Precondition::Anything => Replaces::Anything,
             Precondition::Nothing => Replaces::Nothing,

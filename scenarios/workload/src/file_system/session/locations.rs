@@ -24,7 +24,11 @@ impl Workspace {
             let Some((page, _)) = answered(directory, page, expected.clone())? else { return Ok(()) };
             listed.extend(page);
         }
-        self.check_names(directory, &Vec::from_iter(listed.iter().map(|entry| entry.status.path.clone())))?;
+        self.check_names(
+            attempt,
+            directory,
+            &Vec::from_iter(listed.iter().map(|entry| entry.status.path.clone())),
+        )?;
         for located in &listed {
             let path = format!("{directory}/{}", located.status.path);
             self.check_reply(attempt, &path, &located.status)?;

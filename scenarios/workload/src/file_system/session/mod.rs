@@ -17,6 +17,7 @@ mod overlap;
 mod queries;
 mod reports;
 mod streams;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -303,11 +304,13 @@ impl Workspace {
         Ok(())
     }
 
-    /// Finds out in which of its possible states the directory is.
+    /// Finds out in which of its possible states the directory is, and the ids of new versions.
     async fn resolve(&mut self) -> Checked {
         if !self.possible.is_empty() {
             self.compare(Depth::AllSnapshots).await?;
             self.possible.clear();
+        } else if !self.state.provisional_versions().is_empty() {
+            self.compare(Depth::Names(Vec::new())).await?;
         }
         Ok(())
     }
@@ -319,6 +322,7 @@ impl Workspace {
         if matches!(attempt.call, Call::Restore { .. } | Call::Purge { .. }) {
             self.compare_trash().await?;
         }
+        self.state.wall_time = self.environment.wall_time();
         let mut attempt = self.state.adapt(attempt);
         if !self.has_latest_level {
             // Permissions and times followed other rules.
@@ -374,6 +378,10 @@ impl Workspace {
             Call::Mirror { source, target, settings } => {
                 return Box::pin(self.mirror(attempt, (source, target), settings)).await;
             }
+            Call::ChangeVersions { bucket, changes } => {
+                return Box::pin(self.change_versions(attempt, bucket, changes)).await;
+            }
+            Call::Publish { lock: Some(_), .. } => return Box::pin(self.publish_locked(attempt)).await,
             Call::Open { file, .. } => return Box::pin(self.read_across(attempt, file)).await,
             Call::Stream { .. } => return Box::pin(self.stream(attempt)).await,
             Call::Store { metadata: None, .. } if !attempt.meanwhile.is_empty() && !attempt.is_native() => {
@@ -411,8 +419,12 @@ impl Workspace {
             _ if attempt.variant.is_multiple_of(DEEP_COMPARISON_EVERY) => Depth::OneSnapshot(self.attempts),
             call => Depth::Names(call.paths()),
         };
+        let is_deep = !matches!(depth, Depth::Names(_));
         self.compare(depth).await?;
         self.possible.clear();
+        for bucket in Vec::from_iter(self.state.buckets().filter(|_| is_deep).cloned()) {
+            Box::pin(self.list_versions(&bucket, observe::PAGE, &[])).await?;
+        }
         self.follow_feeds().await
     }
 

@@ -88,6 +88,10 @@ impl Workspace {
         if is_in_snapshot(path) || !self.state.is_directory(parent(path)) || is_object == Some(false) {
             return None;
         }
+        // The gateway's buckets are other directories than the model's.
+        if self.state.bucket_above(path).is_some() {
+            return None;
+        }
         let path = self.absolute(path);
         match attempt.call {
             Call::Store { content, replace, overwrite: false, .. } => {

@@ -2,7 +2,7 @@
 
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::MasterError;
-use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest};
+use cairn_core::message::{FileKind, FileStatus, MasterReply, MasterRequest, Xattr};
 
 use super::compare::{same_data, same_xattrs};
 use super::observe::{PAGE, xattrs};
@@ -10,7 +10,7 @@ use super::{Checked, Stop, Workspace, expect, violation};
 use crate::file_system::environment::{Failure, NativeCall, NativeReply, Skip};
 use crate::file_system::model::rights::{READ, WRITE};
 use crate::file_system::model::{Allowed, Entry, Refusal, Trees, is_in_snapshot};
-use crate::file_system::{Attempt, Query, identity};
+use crate::file_system::{Attempt, Call, Query, identity};
 use crate::operation::Outcome;
 use crate::perform::{RequestResult, entries, master, read_bytes, read_bytes_by_id, status};
 
@@ -82,6 +82,9 @@ impl Workspace {
             (None, Query::Diff) => self.check_diff(attempt).await,
             (None, Query::Feed) => self.check_feed_access(attempt).await,
             (None, Query::Verify) => self.verify_standby(path).await,
+            (None, Query::Versions) => self.query_versions(attempt, path).await,
+            (None, Query::Version) => self.stat_version(attempt, path).await,
+            (None, Query::HistoryUsage) => self.check_history_usage(attempt, path).await,
         }
         .map(|()| Outcome::Done)
     }
@@ -101,14 +104,14 @@ impl Workspace {
             NativeReply::Attributes(attributes) => {
                 self.learned.check_attributes(&entry, &attributes).or_else(|text| violation(path, text))
             }
-            NativeReply::Names(names) => self.check_names(path, &names),
+            NativeReply::Names(names) => self.check_names(attempt, path, &names),
             NativeReply::Data(data) => check_data(path, Some((data, entry))),
             NativeReply::Done => violation(path, "the read has no result"),
         }
     }
 
-    pub(super) fn check_names(&self, directory: &str, names: &[String]) -> Checked {
-        let tree = self.state.tree(directory);
+    pub(super) fn check_names(&self, attempt: &Attempt, directory: &str, names: &[String]) -> Checked {
+        let tree = self.state.tree(directory).listed_for(&attempt.identity());
         let expected = tree.names_in("");
         if names == expected {
             Ok(())
@@ -127,8 +130,10 @@ impl Workspace {
         };
         let expected = if is_in_snapshot(path) {
             self.state.look_up_snapshot_id(user, path)
-        } else {
+        } else if matches!(attempt.call, Call::Query { what: Query::Xattrs, .. }) {
             self.state.look_up_id(user, path)
+        } else {
+            self.state.look_up_id_to_read(user, path)
         };
         // Another name, in the trash or in the same snapshot, may make it reachable.
         if expected.is_err() && entry.node.was_linked {
@@ -173,7 +178,7 @@ impl Workspace {
         if !entry.node.is_directory() {
             return listed.iter().try_for_each(|status| self.check_reply(attempt, path, status));
         }
-        self.check_names(path, &Vec::from_iter(listed.iter().map(|status| status.path.clone())))?;
+        self.check_names(attempt, path, &Vec::from_iter(listed.iter().map(|status| status.path.clone())))?;
         listed
             .iter()
             .try_for_each(|status| self.check_reply(attempt, &format!("{path}/{}", status.path), status))?;
@@ -222,6 +227,12 @@ impl Workspace {
         let Some((status, reachable)) = self.by_id(attempt, path).await? else { return Ok(()) };
         let expected = reachable.and_then(|entry| self.state.visible_xattrs(&attempt.identity(), &entry));
         match answered(path, xattrs(&self.library(attempt), &status).await, expected)? {
+            Some((found, _))
+                if attempt.user != "root"
+                    && found.iter().any(|xattr| xattr.name.starts_with(Xattr::CAIRN)) =>
+            {
+                violation(path, format!("the user sees {found:?}"))
+            }
             Some((found, expected)) => same_xattrs(&found, expected).or_else(|text| violation(path, text)),
             None => Ok(()),
         }

@@ -106,7 +106,8 @@ impl Workspace {
         let found = classes.first().and_then(|class| Some((self.relative(&class.from)?, class.keeping)));
         let expected = self.state.class_at(path);
         let replicas = |class: Option<(_, Keeping)>| class.map(|(_, keeping)| keeping.replicas);
-        if found == expected || self.state.may_have_floors && replicas(found) >= replicas(expected) {
+        let may_be_raised = self.state.may_have_floors || self.state.is_under_object_lock(path);
+        if found == expected || may_be_raised && replicas(found) >= replicas(expected) {
             Ok(())
         } else {
             violation(path, format!("its class is {found:?}, expected {expected:?}"))
@@ -204,6 +205,7 @@ impl Workspace {
         let new =
             self.state.tree(&to.map_or(directory.clone(), |name| format!("{directory}{SNAPSHOTS}{name}")));
         let user = &attempt.identity();
+        let [old, new] = [old, new].map(|tree| tree.listed_for(user));
         let is_listable = |tree: &Tree, path: &str| {
             tree.get(path).is_none_or(|entry| {
                 !entry.node.is_directory() || entry.node.rights.grants(user, READ | SEARCH)

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, ClientResponse};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{ExclusiveWriter, FileId, HandleId};
-use cairn_core::message::{FileStatus, MasterReply, MasterRequest, StreamOpening};
+use cairn_core::message::{FileStatus, MasterReply, MasterRequest, StreamOpening, VersioningAction};
 use cairn_core::time::Span;
 
 use super::library::creation_mode;
@@ -13,8 +13,8 @@ use super::{Checked, Library, Workspace, violation};
 use crate::appending::join_all;
 use crate::content::Content;
 use crate::file_system::environment::{Failure, Pending};
-use crate::file_system::model::NodeId;
 use crate::file_system::model::rights::SET_ID;
+use crate::file_system::model::{NodeId, parent};
 use crate::file_system::{Attempt, Call, EditStep, Interface};
 use crate::operation::Outcome;
 use crate::perform::{RequestResult, master, status, unexpected};
@@ -181,6 +181,7 @@ impl Workspace {
             }
             self.check_exclusion(&writer).await?;
             self.check_mount_is_excluded(&writer).await?;
+            self.check_versioning_is_excluded(&writer).await?;
             self.run_meanwhile_to_known_state(&others).await?;
         }
         if self.state.names_of(writer.node).next().is_none() {
@@ -262,6 +263,27 @@ impl Workspace {
             Ok(_) | Err(Failure::OverQuota(_)) => match writer.close().await {
                 Ok(()) => {
                     violation(writer.path, "a mount's write was admitted in spite of the stream's lease")
+                }
+                Err(error) => self.discard(&error),
+            },
+        }
+    }
+
+    /// The file's directory cannot become a versioned bucket, unless the lease has expired.
+    async fn check_versioning_is_excluded(&self, writer: &Writer<'_>) -> Checked {
+        let is_wanted = |other: &Attempt| matches!(other.call, Call::Versioning { .. });
+        if !self.has_latest_level || !writer.attempt.meanwhile.iter().any(is_wanted) {
+            return Ok(());
+        }
+        let path = self.absolute(parent(writer.path));
+        match master(&self.root(), MasterRequest::SetVersioning { path, action: VersioningAction::Enable })
+            .await
+        {
+            Err(error) if matches!(Failure::of_change(error.clone()), Failure::Refused(_)) => Ok(()),
+            Err(error) => self.discard(&error),
+            Ok(_) => match writer.close().await {
+                Ok(()) => {
+                    violation(writer.path, "its directory has become a versioned bucket under its stream")
                 }
                 Err(error) => self.discard(&error),
             },

@@ -11,18 +11,21 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use cairn_core::client::{Caller, ClientRequest, ClientResult};
 use cairn_core::error::ClientError;
-use cairn_core::message::{Keeping, MasterRequest, StorageClass};
-use cairn_core::time::{Span, Time};
+use cairn_core::message::{Keeping, MasterRequest, StorageClass, VersioningAction};
+use cairn_core::time::{Span, Time, UnixMs};
 use runtime_real::client::Cluster;
-use workload::file_system::environment::{Environment, Failure, NativeCall, NativeReply, Pending, Skip};
+use workload::file_system::environment::{
+    Accuracy, Environment, Failure, NativeCall, NativeReply, Pending, Skip, WallTime,
+};
 use workload::file_system::generate::{Settings, Topic, steps};
 use workload::file_system::{Attempt, Interface, NAME, Session};
 use workload::operation::Outcome;
-use workload::perform::{master, promote_standbys};
+use workload::perform::{PAGE, list, master, promote_standbys, status};
 use workload::violation::Violations;
 
 use self::gateway::S3Clients;
@@ -34,9 +37,16 @@ use crate::chaos::cluster::client;
 /// More than a round can make.
 const ATTEMPTS: u64 = 2_000;
 const PAUSE_MS: u64 = 100;
-/// Each round emphasizes one of these.
-const TOPICS: [Topic; 6] =
-    [Topic::Rights, Topic::Snapshots, Topic::Quotas, Topic::Mirrors, Topic::Feeds, Topic::Locks];
+/// Each round emphasizes one of these. Object lock would keep the round from deleting its files.
+const TOPICS: [Topic; 7] = [
+    Topic::Rights,
+    Topic::Snapshots,
+    Topic::Quotas,
+    Topic::Mirrors,
+    Topic::Feeds,
+    Topic::Locks,
+    Topic::Versions,
+];
 
 /// How often each thing has happened, by its name in the report.
 pub(in crate::chaos) type Counts = BTreeMap<&'static str, u64>;
@@ -117,6 +127,11 @@ impl Environment for RealEnvironment {
     fn now(&self) -> Option<Time> {
         // Faults pause the masters.
         None
+    }
+
+    fn wall_time(&self) -> WallTime {
+        let now = UnixMs(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+        WallTime { now, accuracy: Accuracy::Close }
     }
 
     fn sleep(&self, span: Span) -> Pending<'_, ()> {
@@ -228,6 +243,16 @@ impl FileSystemWorkload {
     async fn delete(&self) -> Result<(), ClientError> {
         let root = &self.environment.libraries[0];
         promote_standbys(root).await?;
+        let mut directories = vec![self.root.clone()];
+        while let Some(path) = directories.pop() {
+            if status(root, "Stat", MasterRequest::Stat { path: path.clone() }).await?.versioning.is_some() {
+                root.set_versioning(path, VersioningAction::TurnOff).await?;
+                continue;
+            }
+            let entries =
+                list(root, &path, PAGE).await?.into_iter().filter(|(_, is_directory, _)| *is_directory);
+            directories.extend(entries.map(|(name, ..)| format!("{path}/{name}")));
+        }
         let request =
             MasterRequest::DeleteWithSnapshots { path: self.root.clone(), recursive: true, dry_run: false };
         master(root, request).await.map(drop)

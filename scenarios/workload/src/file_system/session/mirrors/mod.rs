@@ -165,6 +165,7 @@ impl Workspace {
         let standby = state.standby(target);
         let obstacle = match () {
             () if !state.is_directory(source) => Some("the source is not a directory"),
+            () if state.is_in_history(source) => Some("a history cannot have snapshots"),
             () if is_within(source, target) || is_within(target, source) => {
                 Some("the directories are nested")
             }
