@@ -36,7 +36,7 @@ pub(crate) struct WithHistory<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Visible {
     All,
-    /// The directory exists only in the history, so nothing tells who could list it.
+    /// The directory exists only in the history, so its permissions are unknown.
     Own,
     Nothing,
 }

@@ -1,5 +1,5 @@
 //! Versioning and object lock. The master keeps the history and enforces the locks; see
-//! `docs/internals/versioning.md`. Only root can reach the history, so this module decides who may use it.
+//! `docs/internals/versioning.md`. Only root can reach the history, so this module authorizes each use of it.
 //!
 //! A request that names a version is admitted with the bucket's current state. Others may have a cached one,
 //! so they go by what the master says about their file, and take the other way if it refuses.

@@ -58,7 +58,7 @@ pub(crate) fn source_error(error: S3Error) -> S3Error {
 }
 
 impl User {
-    /// Returns a version or delete marker, or with `None` the newest, whoever may use it.
+    /// Returns a version or delete marker, or with `None` the newest. It checks no permission.
     pub(super) async fn stat_version(
         &self,
         object: &ObjectPath,
@@ -150,7 +150,7 @@ impl User {
         self.version().is_some() && self.has_history(object) && first_name == Some(HISTORY_DIRECTORY)
     }
 
-    /// Returns the user as whom the master lets the request reach a version that it may read.
+    /// Returns the user that can reach the file of a readable version: root, if it is in the history.
     pub(crate) fn reader_of(&self, object: &ObjectPath, status: &FileStatus) -> User {
         if self.is_noncurrent(object, status) { self.to_root() } else { self.clone() }
     }
@@ -160,7 +160,7 @@ impl User {
         self.owns(status) || attribute == Attribute::Tags && self.may(status, WRITE)
     }
 
-    /// Returns the user as whom, and the place at which, the request changes a version that it may read.
+    /// Permits a change of a readable version. Returns the user that makes it, and the place of its file.
     pub(crate) fn editor_of(
         &self,
         object: &ObjectPath,
