@@ -281,6 +281,8 @@ pub(super) fn requests() -> Vec<(&'static str, Prepare)> {
         }),
     ];
     let names = rows().into_iter().filter(|row| row.is_supported && !row.needs_lock()).map(|row| row.name);
+    // The fixture's bucket stays unversioned, so this one would change nothing.
+    let names = names.filter(|name| *name != "PutBucketVersioning");
     let operations =
         names.map(|name| (name, Box::new(move |fixture: &Stepped| fixture.prepare_row(name)) as Prepare));
     operations.chain(variants.map(|(name, prepare)| (name, Box::new(prepare) as Prepare))).collect()
