@@ -66,7 +66,7 @@ pub(crate) struct ObjectMetadata {
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) unlisted: bool,
     /// For the directory of a multipart upload: the object that it will create.
-    #[serde(skip_serializing_if = "is_default")]
+    #[serde(alias = "locked_upload", skip_serializing_if = "is_default")]
     pub(crate) upload: Option<Upload>,
     /// Replaces `upload` in the record of a completed upload, whose name earlier releases would fail on.
     #[serde(skip_serializing_if = "is_default")]
@@ -159,7 +159,13 @@ impl ObjectMetadata {
     }
 
     pub(crate) fn text(&self) -> String {
-        serde_json::to_string(self).unwrap_or_default()
+        let Some(upload) = self.upload.as_ref().filter(|upload| upload.lock.is_some()) else {
+            return serde_json::to_string(self).unwrap_or_default();
+        };
+        // Earlier releases would complete the upload without its lock, so they must not find it.
+        let mut fields = serde_json::json!(ObjectMetadata { upload: None, ..self.clone() });
+        fields["locked_upload"] = serde_json::json!(upload);
+        fields.to_string()
     }
 
     /// Serializes metadata that contains user input. Fails if it is too large, or could not be returned as

@@ -112,7 +112,7 @@ impl Namespace {
     }
 }
 
-/// One key of a versioned bucket, and who changes it.
+/// One key of a versioned bucket, and the user of the change.
 #[derive(Clone, Copy)]
 pub(super) struct Key<'a> {
     pub(super) bucket: FileId,
@@ -286,7 +286,7 @@ impl Catalog {
     /// Moves a version to the trash as an ordinary file.
     pub(super) fn discard_version(&mut self, key: Key<'_>, stored: Stored, at: UnixMs) {
         let directory = self.namespace.existing_node(stored.entry).parent;
-        // Whoever deletes a file may restore it, but a writer of the key need not have access to its history.
+        // The user that deletes a file may restore it, but a writer of the key need not have access to its history.
         let root = as_root();
         let by = if self.is_in_history(directory) { &root } else { key.by };
         let retention = if stored.version.is_marker {

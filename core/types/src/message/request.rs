@@ -1675,7 +1675,7 @@ requests! { $
         paths: [path],
     }
     /// Adds delete markers to a versioned bucket, removes versions, or changes their locks. Each change
-    /// succeeds or fails by itself. → [`MasterReply::VersionsChanged`]
+    /// succeeds or fails separately. → [`MasterReply::VersionsChanged`]
     ChangeVersions {
         /// The bucket's directory.
         path: String,

@@ -77,7 +77,7 @@ impl FromStr for VersionId {
     }
 }
 
-/// Who can end a retention early.
+/// Which requests can end a retention early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RetentionMode {
     /// A request that bypasses governance can.
@@ -89,7 +89,7 @@ pub enum RetentionMode {
 /// Protects a version from removal until a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Retention {
-    /// Who can end it early.
+    /// Which requests can end it early.
     pub mode: RetentionMode,
     /// Its end, on the wall clock.
     pub until: UnixMs,
@@ -116,7 +116,7 @@ pub enum RetentionUnit {
 /// The retention of a bucket's new versions that have none of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DefaultRetention {
-    /// Who can end it early.
+    /// Which requests can end it early.
     pub mode: RetentionMode,
     /// Its length, in units.
     pub count: u32,

@@ -114,9 +114,9 @@ fn check_fits(lock: ObjectLock, bucket: Option<Versioning>) -> S3Result<()> {
         {
             Err(s3_error!(
                 InvalidArgument,
-                "a compliance retention in this bucket can last at most {}s; an administrator can raise that with \
+                "a compliance retention in this bucket can last at most {} days; an administrator can raise that with \
                  `cairn admin s3-versioning --max-compliance`",
-                max_ms / 1000
+                max_ms as f64 / 86_400_000.0
             ))
         }
         _ => Ok(()),

@@ -17,6 +17,9 @@ fn noncurrent_version_is_open_to_its_owner_and_the_buckets() {
     let [first, second, current] = ["1", "2", "3"].map(|text| bob.store("a", text));
     let read = |id: &str| [&ann, &bob, &eve].map(|client| client.version("GET", "a", id).status);
     assert_eq!([read(&current), read(&first), read(&private)], [[200; 3], [200, 200, 403], [403, 200, 403]]);
+    let hash = bob.version("HEAD", "a", &first).header("etag").unwrap().replace('"', "");
+    let lists_hash = |client: &Client| client.team("GET", "?versions", &[], "").text().contains(&hash);
+    assert_eq!([&bob, &eve].map(lists_hash), [true, false]);
     let source = format!("/team/a?versionId={first}");
     let copy = |client: &Client| client.team("PUT", "/copy", &[("x-amz-copy-source", &source)], "").status;
     assert_eq!([copy(&eve), copy(&bob)], [403, 200]);

@@ -171,6 +171,34 @@ fn batch_reports_markers_and_a_blocked_predecessor_changes_nothing() {
 }
 
 #[test]
+fn older_object_with_a_reserved_name_can_be_read_and_removed() {
+    let (_cluster, _gateway, ann) = start_with_bucket("team");
+    let key = "copy/.cairn-versions/k/.cairn-version-null";
+    assert_eq!(ann.team("PUT", &format!("/{key}"), &[], "old").status, 200);
+    assert_eq!(ann.set_versioning("Enabled"), "200");
+    assert_eq!((ann.ids(), ann.text_of(key)), (vec!["null".into()], "old".into()));
+    assert_eq!(ann.version("DELETE", key, "null").status, 204);
+    assert_eq!(ann.code("DELETE", "/team"), "204");
+}
+
+#[test]
+fn real_directory_named_like_the_snapshots_has_versions() {
+    let (cluster, _gateway, ann) = start_versioned();
+    let key = "home/.snapshot/daily";
+    let ids = ["old", "new"].map(|text| ann.store(key, text));
+    assert_eq!(ann.version("GET", key, &ids[0]).text(), "old");
+    assert_eq!(ann.team("HEAD", &format!("/{key}"), &[], "").id(), ids[1]);
+    assert_eq!(ann.list_all("&prefix=home/.snapshot/").0.len(), 2);
+    ids.iter().for_each(|id| assert_eq!(ann.version("DELETE", key, id).status, 204));
+    assert_eq!(ann.ids(), [""; 0]);
+
+    ann.store("a", "kept");
+    cluster.cairn_line("--user root snapshot create /team s").ok();
+    assert_eq!(ann.version("GET", ".snapshot/s/a", "null").text(), "kept");
+    assert_eq!(ann.list_all("&prefix=.snapshot/s/").0.len(), 1);
+}
+
+#[test]
 fn only_a_versioned_bucket_reserves_names() {
     let (cluster, gateway, ann) = start_with_bucket("team");
     ann.put_all(&[".cairn-versions/a"]);
@@ -183,10 +211,11 @@ fn only_a_versioned_bucket_reserves_names() {
     let root = Client::new(&gateway, "team", Some(&key(&cluster, "root")));
     let file = format!("/team/.cairn-versions/a/.cairn-version-{old}");
     for method in ["GET", "PUT", "DELETE"] {
-        for target in [&*file, "/team/.cairn-versions/", "/team/b/.cairn-version-1"] {
+        for target in [&*file, "/team/.cairn-versions/"] {
             assert_eq!(root.code(method, target), "400 InvalidArgument", "{method} {target}");
         }
     }
+    assert_eq!(root.code("PUT", "/team/b/.cairn-version-1"), "400 InvalidArgument");
     assert_eq!(root.team("PUT", "/b", &[("x-amz-copy-source", &file)], "").status, 400);
     for query in ["", "?delimiter=/", "?prefix=.cairn-versions/", "?versions&prefix=.cairn-versions/"] {
         let page = root.team("GET", query, &[], "").text();
