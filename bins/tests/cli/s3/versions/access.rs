@@ -75,9 +75,10 @@ fn listing_reveals_no_name_in_a_directory_that_the_user_may_not_list() {
     assert_eq!(eve.version("GET", "bob/secret", "null").code(), DENIED);
     assert_eq!(bob.ids().len(), 5);
 
-    // The directory's permissions go with it.
+    // A private directory stays. The permissions of another go with it.
     assert_eq!(bob.code("DELETE", "/team/bob/"), "204");
-    cluster.cairn(&["stat", "/team/bob"]).error_with_code(2);
+    cluster.cairn_line("--user bob chmod 755 /team/bob").ok();
+    cluster.cairn_line("--user bob rm -r /team/bob").ok();
     assert_hidden();
     assert_eq!([&ann, &bob].map(|client| client.ids().len()), [4; 2]);
     let marker = bob.ids().remove(0);
