@@ -1,4 +1,4 @@
-//! What a versioned bucket rejects, whoever asks (rule V6 of `docs/internals/versioning.md`).
+//! What a versioned bucket rejects, also from root (rule V6 of `docs/internals/versioning.md`).
 
 use cairn_core::message::HISTORY_DIRECTORY;
 

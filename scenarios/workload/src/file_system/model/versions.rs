@@ -125,7 +125,7 @@ impl State {
         Some(format!("{bucket}{}", parent(file).strip_prefix(&history_of(bucket, ""))?))
     }
 
-    /// Like `look_up_id`, for a read, which follows a file into the history (V9).
+    /// Like `look_up_id`, for a read of data, which follows a file into the history (V9).
     pub(in crate::file_system) fn look_up_id_to_read(&self, user: &Identity, path: &str) -> Allowed<Entry> {
         self.look_up_id(user, path).or_else(|refusal| {
             self.check_search(user, &self.key_path(path).ok_or(refusal)?)?;

@@ -13,7 +13,7 @@ use super::{Checked, Workspace, violation};
 use crate::file_system::environment::Attributes;
 use crate::file_system::model::rights::{READ, Rights};
 use crate::file_system::model::{
-    Entry, File, Kind, NodeId, SNAPSHOTS, State, Time, Tree, Trees, Version, is_handle, parent,
+    Entry, File, Kind, NodeId, SNAPSHOTS, State, Time, Tree, Trees, Version, is_handle, is_reserved, parent,
 };
 use crate::file_system::{Attempt, Call, identity};
 
@@ -165,14 +165,15 @@ impl Learned {
         if node.may_have_tail() { Ok(()) } else { self.check_time(node.modified, attributes.modified) }
     }
 
-    fn check_entry(&mut self, entry: &Entry, entries: usize, seen: &Seen) -> Compared {
+    fn check_entry(&mut self, path: &str, entry: &Entry, entries: usize, seen: &Seen) -> Compared {
         let Seen { status, xattrs, data } = seen;
         self.check_status(entry, entries, status, &identity("root"))?;
         xattrs.iter().try_for_each(|xattrs| same_xattrs(xattrs, entry.node.xattrs.clone()))?;
         if let Some((data, file)) = data.as_ref().zip(entry.node.file()) {
             same_data(data, &file.data)?;
         }
-        if entry.is_frozen {
+        // One change may prune a directory of a history, and create it again.
+        if entry.is_frozen || entry.node.is_directory() && is_reserved(path) {
             return Ok(());
         }
         self.check_id(entry.id, status.node)?;
@@ -196,7 +197,7 @@ impl Learned {
         let mut ids = BTreeMap::new();
         for ((path, entry), seen) in tree.iter().zip(seen.values()) {
             let entries = if entry.node.is_directory() { tree.names_in(path).len() } else { 0 };
-            self.check_entry(entry, entries, seen).map_err(|text| at(path, text))?;
+            self.check_entry(path, entry, entries, seen).map_err(|text| at(path, text))?;
             // A copy in a standby has the model's id of its original.
             let key = (entry.id, entry.is_frozen);
             let id = seen.status.node;

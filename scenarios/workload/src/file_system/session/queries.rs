@@ -130,10 +130,10 @@ impl Workspace {
         };
         let expected = if is_in_snapshot(path) {
             self.state.look_up_snapshot_id(user, path)
-        } else if matches!(attempt.call, Call::Query { what: Query::Xattrs, .. }) {
-            self.state.look_up_id(user, path)
-        } else {
+        } else if matches!(attempt.call, Call::Query { what: Query::Read, .. }) {
             self.state.look_up_id_to_read(user, path)
+        } else {
+            self.state.look_up_id(user, path)
         };
         // Another name, in the trash or in the same snapshot, may make it reachable.
         if expected.is_err() && entry.node.was_linked {

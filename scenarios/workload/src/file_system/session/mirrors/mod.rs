@@ -162,6 +162,8 @@ impl Workspace {
     fn expect_cycle(&self, source: &str, target: &str, settings: &MirrorSettings) -> Expectation {
         let state = &self.state;
         let copy = state.tree(source).mirrored(settings.exclude.as_deref());
+        // Even then the copy has the top directory of a history.
+        let is_empty = copy.len() == 1 || settings.exclude.as_deref() == Some("*");
         let standby = state.standby(target);
         let obstacle = match () {
             () if !state.is_directory(source) => Some("the source is not a directory"),
@@ -178,7 +180,7 @@ impl Workspace {
             () if state.standby(source).is_some_and(|source| source.is_unfilled) => {
                 Some("the source was never filled")
             }
-            () if copy.len() == 1 && !settings.allow_empty => Some("the source is empty"),
+            () if is_empty && !settings.allow_empty => Some("the source is empty"),
             () => None,
         };
         let published = standby.and_then(|standby| self.cycles.get(&standby.published));
