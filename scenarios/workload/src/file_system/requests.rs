@@ -36,7 +36,7 @@ use Generator::{Model, Scenario, Tests};
 
 generators!(generator_of_request, REQUESTS, MasterRequest {
     Mkdir | MakeNode | CreateFile | Changes => Model(Kind::Make),
-    BeginUpload | OpenChunk | SealChunk | CompleteUpload | AbortUpload | CheckCreate => Model(Kind::Store),
+    BeginUpload | OpenChunk | SealChunk | CompleteUpload | AbortUpload | CheckCreate | KeepUpload => Model(Kind::Store),
     BeginPack | Edit | EndPack => Model(Kind::Edit),
     OpenTail | SealTail => Model(Kind::Append),
     Concat => Model(Kind::Concat),
@@ -67,7 +67,7 @@ generators!(generator_of_request, REQUESTS, MasterRequest {
     SetClass | SetColdAfter => Model(Kind::Class),
     SetFeed | ReadFeed | ListFeeds => Model(Kind::Feed),
     Standby | ListStandbys | ListChangedNodes | ListHardLinks | ListLostFiles | FeatureLevel => Model(Kind::Mirror),
-    HoldFiles | KeepUpload => Model(Kind::Hold),
+    HoldFiles => Model(Kind::Hold),
     MakeUnnamed => Model(Kind::MakeUnnamed),
     SetLock | TestLock | AcquireLock => Model(Kind::Lock),
     Stat | StatFile => Model(Kind::Query(Query::Stat)),

@@ -3,7 +3,7 @@
 
 use cairn_core::client::Caller;
 use cairn_core::error::{ClientError, MasterError};
-use cairn_core::id::{FileId, UploadId};
+use cairn_core::id::FileId;
 use cairn_core::message::{Hold, LockKind, MasterReply, MasterRequest, StorageOptions};
 
 use super::changes::Sent;
@@ -68,10 +68,7 @@ impl Workspace {
 
     pub(super) async fn renew_leases(&mut self) -> Checked {
         for (user, lease) in self.leases.clone() {
-            if master(&self.holder(&user), MasterRequest::KeepUpload { upload: UploadId(lease.0) })
-                .await
-                .is_err()
-            {
+            if hold_files(&self.holder(&user), lease, None, None).await.is_err() {
                 self.end_lease(&user).await?;
             }
         }
