@@ -15,8 +15,8 @@ impl Cluster {
         self.file_status(MasterRequest::SetVersioning { path: path.into(), action }).await
     }
 
-    /// Applies up to 1,000 changes to the keys of a versioned bucket, in order. Each succeeds or fails by
-    /// itself.
+    /// Applies up to 1,000 changes to the keys of a versioned bucket, in order. Each succeeds or fails
+    /// separately.
     pub async fn change_versions(
         &self,
         bucket: impl Into<String>,

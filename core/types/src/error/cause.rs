@@ -108,10 +108,10 @@ causes! {
         displayed "it has a .. component";
     PathTooLong => (Some(Reason::NameTooLong), "it is longer than 4096 bytes");
     NameTooLong => (Some(Reason::NameTooLong), "name is longer than 255 bytes");
-    ReservedForHistory => (None, "a versioned bucket reserves the names that begin with .cairn-version");
-    TooDeepForHistory => (Some(Reason::NameTooLong), "a key in a versioned bucket has at most 100 components");
     ControlCharacter => (None, "it has a control character");
     EscapedNameBeforeLevel7 => (None, "a name must be UTF-8 without control characters until all masters are upgraded");
+    ReservedForHistory => (None, "a versioned bucket reserves the names that begin with .cairn-version");
+    TooDeepForHistory => (Some(Reason::NameTooLong), "it is longer than the 100 components that a versioned bucket allows");
 }
 
 impl Denial {
