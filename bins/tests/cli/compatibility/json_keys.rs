@@ -216,10 +216,13 @@ fn json_keys_are_the_documented_ones() {
     assert_eq!(keys(&chunk["replicas"][0]), "address medium rack server");
     assert_eq!(run(&["get", "/dir/file", target.to_str().unwrap()]), "length path target");
     assert_eq!(run(&["checksum", "/dir/file"]), "crc32 path verified");
-    assert_eq!(run(&["du", "/dir"]), "bytes directories files incomplete path replicated_bytes");
+    assert_eq!(
+        run(&["du", "/dir"]),
+        "bytes directories files history_bytes history_files incomplete path replicated_bytes"
+    );
     assert_eq!(
         run(&["df"]),
-        "coded_bytes compression_saved_bytes dead_bytes dead_member_bytes file_bytes free_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
+        "coded_bytes compression_saved_bytes dead_bytes dead_member_bytes file_bytes free_bytes history_bytes media other_bytes parity_bytes quarantine_bytes saved_bytes servers \
          shared_bytes snapshot_bytes total_bytes trash_bytes \
          trash_until_ms upload_bytes"
     );
