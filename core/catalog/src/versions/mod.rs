@@ -217,7 +217,10 @@ impl Catalog {
     ) -> MasterReply {
         let SetVersioning { directory, path, state, history } = plan;
         if let Some(history) = history {
+            // Feeds never reported it, and would take it for an ordinary directory once the bucket is one.
+            let journal = core::mem::take(&mut self.namespace.journal);
             self.commit_discard(&history, at);
+            self.namespace.journal = journal;
         }
         let value = state.map(|state| state.encode());
         self.commit_set_xattr(directory, Versioning::XATTR, value.as_deref(), at);

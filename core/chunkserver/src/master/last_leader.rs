@@ -82,8 +82,15 @@ impl LastKnownLeader {
 
     /// Loads the file found on a volume at startup, if it is the most recent so far.
     pub(crate) fn load(&mut self, bytes: &[u8]) {
-        let recency = |position: LogPosition| (position.began, position.index);
         let Some((position, lineage)) = decode(bytes) else { return };
+        // Only an accepted backup shortens a log. Otherwise the index orders runs, whatever the clocks did.
+        let accepted = |lineage: Option<Lineage>| {
+            lineage.filter(|known| known.changed.0 != 0).map(|known| known.accepted)
+        };
+        let is_same_log = accepted(lineage).is_some() && accepted(lineage) == accepted(self.lineage);
+        let recency = |position: LogPosition| {
+            (if is_same_log { position.run } else { position.began.0 }, position.index)
+        };
         if self.position.is_none_or(|known| recency(known) < recency(position)) {
             self.position = Some(position);
             self.lineage = lineage;
@@ -243,6 +250,18 @@ mod tests {
             last_leader.load(&bytes);
             assert_eq!((last_leader.position(), last_leader.lineage()), (Some(position), lineage));
             assert_eq!(decode(&bytes[..40]), None);
+        }
+    }
+
+    #[test]
+    fn later_run_of_one_log_wins_although_its_clock_was_behind() {
+        let lineage = Some(Lineage { accepted: None, changed: UnixMs(1) });
+        let earlier = LogPosition { run: 6, began: UnixMs(2_000), index: 17 };
+        let later = LogPosition { run: 78, began: UnixMs(1_000), index: 83 };
+        for order in [[earlier, later], [later, earlier]] {
+            let mut last_leader = LastKnownLeader::default();
+            order.into_iter().for_each(|position| last_leader.load(&encode(position, lineage)));
+            assert_eq!(last_leader.position(), Some(later));
         }
     }
 

@@ -185,7 +185,13 @@ impl Requirement {
             return Ok((settings, BTreeMap::new()));
         }
         let mut counted = BTreeSet::new();
-        let files = stored::files_below(catalog, String::new())?;
+        let mut files = stored::files_below(catalog, String::new())?;
+        // An open cycle may have left a published file in its snapshot alone, where no class applies.
+        for standby in
+            catalog.list_standbys(catalog.latest()).iter().filter(|standby| standby.cycle.is_some())
+        {
+            files.retain(|(path, ..)| !path.starts_with(&format!("{}/", standby.path)));
+        }
         // A file's own class applies under all its names.
         let own_classes: BTreeMap<_, _> =
             files.iter().filter_map(|(path, status, _)| Some((status.node, *settings.get(path)?))).collect();

@@ -34,6 +34,16 @@ fn feeds_report_the_key_and_not_its_history() {
 }
 
 #[test]
+fn feeds_do_not_report_the_history_when_versioning_is_turned_off() {
+    let mut fixture = bucket();
+    fixture.mark_deleted("k");
+    let mut feed = Consumer::start(&mut fixture, "/", 1 << 20);
+    fixture.ok(set_versioning("/b", VersioningAction::TurnOff));
+    let events = feed.read(&fixture);
+    assert!(events.len() == 1 && events[0].ends_with(" b"), "{events:?}");
+}
+
+#[test]
 fn no_class_weakens_a_locked_version() {
     let mut fixture = locked_bucket();
     fixture.put_version("k", 1);

@@ -88,8 +88,11 @@ impl State {
                 is_writable(to) || self.first_line_of_metadata(to) == metadata.split('\n').next()
             }
             Call::Publish { from, to, as_new: true, .. } => may_move(from) && is_key(to),
-            Call::Publish { from, to, .. }
-            | Call::Move { from, to, .. }
+            // It would also set the metadata of a version that has this name too.
+            Call::Publish { from, to, .. } => [from, to]
+                .into_iter()
+                .all(|path| may_move(path) && (self.is_directory(path) || is_writable(path))),
+            Call::Move { from, to, .. }
             | Call::Rename { from, to, .. }
             | Call::Exchange { first: from, second: to } => may_move(from) && may_move(to),
             Call::Store { path, .. }
