@@ -127,7 +127,8 @@ impl State {
             *version = match salt % 16 {
                 0 => 0,
                 3 => 1,
-                _ => choose(key, salt, ids.take(if salt % 2 == 0 { 1 } else { usize::MAX })).unwrap_or(0),
+                _ => choose(key, salt, ids.take(if salt.is_multiple_of(2) { 1 } else { usize::MAX }))
+                    .unwrap_or(0),
             };
             // The session asks for the current content before it sends the request.
             if matches!(action, KeyAction::Delete(_)) && earlier.contains(key) {
