@@ -84,10 +84,10 @@ impl LastKnownLeader {
     pub(crate) fn load(&mut self, bytes: &[u8]) {
         let Some((position, lineage)) = decode(bytes) else { return };
         // Only an accepted backup shortens a log. Otherwise the index orders runs, whatever the clocks did.
-        let accepted = |lineage: Option<Lineage>| {
-            lineage.filter(|known| known.changed.0 != 0).map(|known| known.accepted)
-        };
-        let is_same_log = accepted(lineage).is_some() && accepted(lineage) == accepted(self.lineage);
+        // An empty lineage may stand for a master of an earlier release, so one of the two must have content.
+        let is_same_log = lineage.zip(self.lineage).is_some_and(|(found, known)| {
+            found.accepted == known.accepted && found.changed.max(known.changed) > UnixMs(0)
+        });
         let recency = |position: LogPosition| {
             (if is_same_log { position.run } else { position.began.0 }, position.index)
         };
@@ -255,12 +255,13 @@ mod tests {
 
     #[test]
     fn later_run_of_one_log_wins_although_its_clock_was_behind() {
-        let lineage = Some(Lineage { accepted: None, changed: UnixMs(1) });
-        let earlier = LogPosition { run: 6, began: UnixMs(2_000), index: 17 };
+        let file =
+            |position, changed| encode(position, Some(Lineage { accepted: None, changed: UnixMs(changed) }));
         let later = LogPosition { run: 78, began: UnixMs(1_000), index: 83 };
-        for order in [[earlier, later], [later, earlier]] {
+        let files = [file(LogPosition { run: 6, began: UnixMs(2_000), index: 17 }, 0), file(later, 1_500)];
+        for order in [[0, 1], [1, 0]] {
             let mut last_leader = LastKnownLeader::default();
-            order.into_iter().for_each(|position| last_leader.load(&encode(position, lineage)));
+            order.into_iter().for_each(|index| last_leader.load(&files[index]));
             assert_eq!(last_leader.position(), Some(later));
         }
     }
