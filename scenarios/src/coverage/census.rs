@@ -29,6 +29,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.Invite", ALREADY_JOINED),
     ("record.Join", ALREADY_JOINED),
     ("record.MergeHoles", ONLY_OLD_HOLES),
+    ("record.PublishLocked", "few runs publish a large object with a lock; the default sweep sends it"),
     ("record.Revoke", ALREADY_JOINED),
     ("record.SetLifecycle", "no gateway is simulated; covered by `master::tests::status::duties`"),
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),

@@ -10,13 +10,16 @@ use runtime_sim::small_limits;
 /// A lowered limit is one of these multiples of its minimum.
 const FACTORS: [u64; 6] = [1, 1, 1, 2, 3, 8];
 
+/// Limits of operations that few seeds perform. They are lowered three times as often.
+const OF_RARE_OPERATIONS: [&str; 1] = ["restores.entries_at_once"];
+
 /// Lowers a quarter of all limits, and gives a few of [`small_limits`] their production values.
 pub(super) fn draw(seed: u64) -> BTreeMap<String, u64> {
     let mut limits = small_limits();
     for &(name, minimum) in LIMITS {
         // With a stream per limit, a new limit changes no other.
         let mut rng = Rng::stream(seed, name);
-        if rng.chance(1, 4) {
+        if rng.chance(if OF_RARE_OPERATIONS.contains(&name) { 3 } else { 1 }, 4) {
             limits.insert(name.to_owned(), minimum * FACTORS[rng.below(FACTORS.len() as u64) as usize]);
         } else if rng.chance(1, 8) {
             limits.remove(name);
