@@ -125,6 +125,14 @@ fn invalid_keys_and_headers_are_client_errors() {
 }
 
 #[test]
+fn query_parameters_of_a_presigned_url_act_as_headers() {
+    let (_cluster, _gateway, client) = start_with_bucket("links");
+    assert_eq!(client.call("PUT", "/links/k?x-amz-meta-color=blue", &[], b"data").code(), "200");
+    assert_eq!(client.code("PUT", "/links/copy?x-amz-copy-source=/links/k"), "200");
+    assert_eq!(client.call("HEAD", "/links/copy", &[], b"").header("x-amz-meta-color"), Some("blue"));
+}
+
+#[test]
 fn unsigned_or_unsupported_requests_are_rejected_early() {
     let (cluster, gateway, ann) = start();
     let notes = bucket_of_ann(&cluster, &gateway, "notes", &ann);

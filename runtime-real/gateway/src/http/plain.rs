@@ -12,7 +12,7 @@ use s3s::service::S3Service;
 use s3s::{Body, HttpRequest, S3Request, S3Response, S3Result, s3_error};
 
 use super::chunks::FramingError;
-use super::unsupported::without_signature;
+use super::unsupported::{QueryHeaders, without_signature};
 use super::xml;
 use crate::body::Content;
 use crate::errors::broken_body;
@@ -70,6 +70,8 @@ impl S3Route for Plain {
         let S3Request {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
+        // The query is signed, so it overrides a header of the same name.
+        headers.extend(extensions.remove::<QueryHeaders>().unwrap_or_default().0);
         conditions::take(&mut headers, &mut extensions)?;
         let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
         // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them

@@ -3,7 +3,7 @@
 
 use axum::http::header::{CONTENT_RANGE, HOST};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use cairn_client::VersionId;
 use s3s::{S3Result, s3_error};
 
@@ -269,8 +269,13 @@ fn is_whole(range: &HeaderValue) -> bool {
     numbers.is_some_and(|(last, length)| last.checked_add(1) == Some(length))
 }
 
-/// Turns the `x-amz-*` query parameters of a presigned URL into headers. Some clients pass headers that way.
-pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
+/// The `x-amz-*` query parameters of a presigned URL, as which some SDKs send headers. They join the headers
+/// only once the signature is verified, because `s3s` would reject them as unsigned.
+#[derive(Clone, Default)]
+pub(super) struct QueryHeaders(pub(super) HeaderMap);
+
+pub(super) fn query_headers(query: &Query) -> S3Result<QueryHeaders> {
+    let mut headers = HeaderMap::new();
     for (name, value) in query {
         let lower = name.to_ascii_lowercase();
         // SDKs add the checksum of an empty body if they presign the URL before the content is known.
@@ -281,10 +286,9 @@ pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
         let invalid = || s3_error!(InvalidArgument, "the query parameter {name:?} is not a valid header");
         let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
-        // The query is signed, so it overrides a header of the same name.
-        request.headers.insert(header, value);
+        headers.insert(header, value);
     }
-    Ok(())
+    Ok(QueryHeaders(headers))
 }
 
 #[cfg(test)]
@@ -393,12 +397,7 @@ mod tests {
     #[test]
     fn presigned_query_parameters_become_headers() {
         let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D";
-        let mut request = request("GET", target, &[]);
-        let query = check(&request, "/b/k").unwrap();
-        take_headers(&mut request, &query).unwrap();
-        assert_eq!(
-            (request.headers.len(), &request.headers["x-amz-meta-colour"]),
-            (1, &HeaderValue::from_static("blue"))
-        );
+        let QueryHeaders(headers) = query_headers(&check_request("GET", target, &[]).unwrap()).unwrap();
+        assert_eq!((headers.len(), &headers["x-amz-meta-colour"]), (1, &HeaderValue::from_static("blue")));
     }
 }

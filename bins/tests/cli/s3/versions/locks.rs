@@ -152,6 +152,14 @@ fn retention_can_only_be_extended_unless_governance_is_bypassed() {
 }
 
 #[test]
+fn presigned_url_can_lock_its_upload() {
+    let (_cluster, _gateway, ann) = start_locked();
+    let until = from_now(TimeDelta::days(1));
+    let reply = ann.team("PUT", &format!("/a?{MODE}=COMPLIANCE&{UNTIL}={until}"), &[], "");
+    assert_eq!(ann.version("DELETE", "a", reply.header(ID).unwrap()).code(), DENIED);
+}
+
+#[test]
 fn version_can_be_removed_once_its_retention_has_ended_and_its_hold_is_released() {
     let (_cluster, _gateway, ann) = start_locked();
     // A stalled machine can let the date pass before the request arrives.
