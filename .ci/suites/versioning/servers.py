@@ -13,7 +13,7 @@ from typing import Any
 import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 
-from ..harness.cluster import LOOPBACK, Cluster, Dev, reserve_port
+from ..harness.cluster import LOOPBACK, Cluster, Daemons, Dev, reserve_port
 from ..harness.process import Process, kill, require, run, spawn, until
 
 
@@ -27,7 +27,8 @@ class Account:
 
     @cached_property
     def s3(self) -> Any:
-        config = Config(retries={"total_max_attempts": 1})  # a retry would hide an error, or add a version
+        # A retry would hide an error, or add a version.
+        config = Config(retries={"total_max_attempts": 1}, signature_version="s3v4")
         credentials = {"aws_access_key_id": self.key, "aws_secret_access_key": self.secret}
         return boto3.client("s3", endpoint_url=self.url, region_name="us-east-1", config=config, **credentials)
 
@@ -58,11 +59,11 @@ def await_listener(process: Process, reservation: socket.socket) -> None:
 
 
 class Site(Cluster):
-    """`cairn dev`, and a gateway for whose lifecycle rules a day lasts two seconds."""
+    """A cluster, by default `cairn dev`, and a gateway for whose lifecycle rules a day lasts two seconds."""
 
-    def __init__(self, programs: Path, root: Path) -> None:
+    def __init__(self, programs: Path, root: Path, shape: Daemons | None = None) -> None:
         root.mkdir()
-        super().__init__(programs, root, Dev())
+        super().__init__(programs, root, shape or Dev())
 
     def create(self) -> None:
         super().create()
