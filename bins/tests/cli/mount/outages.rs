@@ -19,7 +19,11 @@ fn kill_waiting_programs(cluster: &Daemons, mount: &Mount) {
     let is_asleep = |pid: u32, name: &str| {
         fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(&format!("({name}) S"))
     };
-    until("cat is reading", || is_asleep(pid, "cat"));
+    // cat also sleeps in the `fstat` of its output, which needs the master. The first argument tells them apart.
+    until("cat is reading its standard input", || {
+        is_asleep(pid, "cat")
+            && fs::read_to_string(format!("/proc/{pid}/syscall")).unwrap().split(' ').nth(1) == Some("0x0")
+    });
     cluster.master_daemon.signal(Signal::STOP);
     // More than the pipe holds, so some of it is in the mount's buffer when this returns.
     writer.0.stdin.as_mut().unwrap().write_all(&[7; 300_000]).unwrap();
