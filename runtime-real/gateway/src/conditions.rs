@@ -8,6 +8,7 @@ use s3s::dto::{ETag, ETagCondition, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 use crate::metadata::{ObjectMetadata, etag, modified};
+use crate::object_headers::header_value;
 
 /// The preconditions on one object. An empty ETag list means that there is no such condition.
 #[derive(Clone, Debug, Default)]
@@ -152,7 +153,7 @@ fn not_modified_headers(status: &FileStatus, metadata: &ObjectMetadata) -> Heade
     let headers = [
         (ETAG, etag(status, metadata).to_http_header().ok()),
         (LAST_MODIFIED, date_header(&modified(status))),
-        (CACHE_CONTROL, cache_control.and_then(|value| HeaderValue::from_str(value).ok())),
+        (CACHE_CONTROL, cache_control.and_then(header_value)),
         (EXPIRES, metadata.headers.expires_header()),
     ];
     headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()

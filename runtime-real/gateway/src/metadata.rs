@@ -11,6 +11,8 @@ use s3s::dto::{ChecksumType, ETag, Timestamp};
 use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
+use crate::object_headers::header_value;
+
 use crate::checksums::StoredChecksum;
 
 /// The years 1000 to 9999 in seconds since the Unix epoch. Clients cannot parse dates outside them.
@@ -98,7 +100,7 @@ pub(crate) struct Headers {
 impl Headers {
     pub(crate) fn expires_header(&self) -> Option<HeaderValue> {
         let date = self.expires.as_ref().and_then(crate::conditions::date_header);
-        date.or_else(|| HeaderValue::from_str(self.expires_text.as_deref()?).ok())
+        date.or_else(|| header_value(self.expires_text.as_deref()?))
     }
 }
 
@@ -180,7 +182,7 @@ impl ObjectMetadata {
             ..
         } = &self.headers;
         let values = [content_type, content_encoding, content_language, content_disposition, cache_control];
-        let is_invalid_value = |value: &String| HeaderValue::from_str(value).is_err();
+        let is_invalid_value = |value: &String| header_value(value).is_none();
         let is_invalid_name = |name: &String| HeaderName::from_bytes(name.as_bytes()).is_err();
         if let Some(invalid) = values
             .into_iter()

@@ -50,31 +50,23 @@ macro_rules! headers {
             content_language: $input.content_language.clone(),
             content_disposition: $input.content_disposition.clone(),
             cache_control: $input.cache_control.clone(),
-            expires: $input.expires.as_deref().and_then($crate::expires::as_date),
+            expires: $input.expires.as_deref().and_then($crate::object_headers::as_date),
             expires_text: $input
                 .expires
                 .clone()
-                .filter(|text| !text.is_empty() && $crate::expires::as_date(text).is_none()),
+                .filter(|text| !text.is_empty() && $crate::object_headers::as_date(text).is_none()),
         }
     };
 }
 pub(crate) use headers;
 
-/// Fills a GET or HEAD response with the object's headers, applying the request's `response-*` overrides.
+/// Fills a GET or HEAD response with all but the headers of [`crate::object_headers`].
 macro_rules! describe {
-    ($output:expr, $input:expr, $status:expr, $metadata:expr, $span:expr) => {{
+    ($output:expr, $status:expr, $metadata:expr, $span:expr) => {{
         let (status, metadata): (&FileStatus, &ObjectMetadata) = ($status, $metadata);
         $output.accept_ranges = Some("bytes".into());
         $output.e_tag = Some(etag(status, metadata));
         $output.last_modified = Some(modified(status));
-        let headers = metadata.headers.clone();
-        let content_type = $input.response_content_type.or(headers.content_type);
-        $output.content_type = Some(content_type.unwrap_or_else(|| "binary/octet-stream".into()));
-        let encoding = $crate::responses::encoding_of(headers.content_encoding);
-        $output.content_encoding = $input.response_content_encoding.or(encoding);
-        $output.content_language = $input.response_content_language.or(headers.content_language);
-        $output.content_disposition = $input.response_content_disposition.or(headers.content_disposition);
-        $output.cache_control = $input.response_cache_control.or(headers.cache_control);
         $output.metadata = Some(metadata.user_metadata.clone().into_iter().collect());
         $output.parts_count = $span.parts;
         $output.content_range = $span.header(status);

@@ -49,6 +49,11 @@ fn an_upload_is_completed_only_with_the_checksums_of_its_bytes() {
                 "400 BadDigest",
                 "{initial_headers:?} {wrong:?}"
             );
+            let unsupported = "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>\
+                <ChecksumSHA512>AAAA</ChecksumSHA512></Part></CompleteMultipartUpload>";
+            let reply =
+                client.call("POST", &format!("/sums/k?uploadId={upload}"), &[], unsupported.as_bytes());
+            assert_eq!(reply.code(), "400 MalformedXML");
             assert_eq!(client.get("k").1, b"old");
             assert_eq!(complete([CRC32[0], SHA1[0]], right), "200", "{initial_headers:?} {right:?}");
             assert_eq!(client.get("k").1, b"hello");

@@ -41,6 +41,23 @@ fn form_upload_is_accepted_only_within_its_policy() {
 }
 
 #[test]
+fn form_of_exactly_the_allowed_size_stores_a_header_in_utf8() {
+    let (_cluster, _gateway, album) = start_with_bucket("album");
+    let disposition = "attachment; filename=\"résumé.pdf\"";
+    let fields = [("key", "a"), ("content-disposition", disposition)];
+    let [start, end] = album.form(Utc::now()..Utc::now() + TimeDelta::hours(1), &fields, 5..=5);
+    // A browser's form is longer than the one that the gateway passes on.
+    let form = format!("{start}a cat{end}{}", " ".repeat(500));
+    let browser = Client { key: None, ..album.clone() };
+    assert_eq!(browser.call("POST", "/album", &[("content-type", FORM_TYPE)], form.as_bytes()).code(), "204");
+    for method in ["GET", "HEAD"] {
+        let read = |query: &str| album.call(method, &format!("/album/a{query}"), &[], b"");
+        assert_eq!(read("").header("content-disposition"), Some(disposition));
+        assert_eq!(read("?response-content-disposition=日本").header("content-disposition"), Some("日本"));
+    }
+}
+
+#[test]
 fn form_that_is_too_long_for_its_policy_is_rejected_before_its_file() {
     let (_cluster, _gateway, album) = start_with_bucket("album");
     let [start, _] = album.form(Utc::now()..Utc::now() + TimeDelta::hours(1), &[("key", "a")], 1..=9);

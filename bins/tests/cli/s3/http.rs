@@ -128,7 +128,11 @@ fn invalid_keys_and_headers_are_client_errors() {
 fn query_parameters_of_a_presigned_url_act_as_headers() {
     let (_cluster, _gateway, client) = start_with_bucket("links");
     assert_eq!(client.call("PUT", "/links/k?x-amz-meta-color=blue", &[], b"data").code(), "200");
-    assert_eq!(client.code("PUT", "/links/copy?x-amz-copy-source=/links/k"), "200");
+    // Some SDKs list such a parameter among the signed headers, but do not send the header.
+    let source = ("x-amz-copy-source", "/links/k");
+    let head = client.request_line("PUT", "/links/copy?x-amz-copy-source=/links/k", &[source]);
+    let head = head.replace("x-amz-copy-source: /links/k", "Content-Length: 0\r\nConnection: close\r\n");
+    assert_eq!(Reply::read(client.transmit(head.as_bytes())).code(), "200");
     assert_eq!(client.call("HEAD", "/links/copy", &[], b"").header("x-amz-meta-color"), Some("blue"));
 }
 

@@ -91,7 +91,7 @@ impl CorsRules {
             let has_method = rule.allowed_methods.iter().any(|allowed| allowed.as_bytes() == method);
             (has_method && names.iter().all(is_allowed)).then_some((rule, pattern))
         })?;
-        let list = |names: &Vec<String>| HeaderValue::from_str(&names.join(", ")).ok();
+        let list = |names: &Vec<String>| crate::object_headers::header_value(&names.join(", "));
         let is_for_all = pattern == "*";
         let origin = if is_for_all { HeaderValue::from_static("*") } else { origin.clone() };
         let headers = [

@@ -139,6 +139,9 @@ pub(crate) async fn take(head: &mut Parts, body: Body) -> S3Result<Body> {
         });
     let form = RewrittenForm::new(&fields)?;
     head.headers.insert(CONTENT_TYPE, form.content_type);
+    // `s3s` derives the file's size from it.
+    let rewritten_bytes = min_bytes.saturating_add((form.start.len() + form.end.len()) as u64);
+    head.headers.insert(CONTENT_LENGTH, rewritten_bytes.into());
     let size = FileSize { expected: least_file_bytes(feed.received), min: min_bytes, max: max_bytes };
     let file = stream::try_unfold(File { feed, part }, File::next_piece);
     let posted = Posted { file: StreamingBlob::wrap(file), size, tagging, acl };
@@ -166,13 +169,14 @@ impl RewrittenForm {
     fn new(fields: &[(String, String)]) -> S3Result<RewrittenForm> {
         // A random boundary, which no client can have put into a field.
         let boundary = random_name()?.to_ascii_lowercase();
-        let begin =
-            |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"\r\n\r\n");
-        let fields = fields.iter().map(|(name, value)| format!("{}{value}\r\n", begin(name)));
+        let begin = |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"");
+        let fields = fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", begin(name)));
+        // `s3s` substitutes the file's name in the key once more, which this name makes harmless.
+        let file = begin("file") + "; filename=\"${filename}\"\r\n\r\n";
         let content_type = HeaderValue::from_str(&format!("multipart/form-data; boundary={boundary}"));
         Ok(RewrittenForm {
             content_type: content_type.map_err(|_| malformed())?,
-            start: fields.chain([begin("file")]).collect::<String>().into(),
+            start: fields.chain([file]).collect::<String>().into(),
             end: format!("\r\n--{boundary}--\r\n").into(),
         })
     }

@@ -263,7 +263,7 @@ impl Frontend {
             head.extensions.insert(xml::Document::Xml(Some(schema::ENCRYPTION)));
         }
         if query.iter().any(|(name, _)| name == "X-Amz-Signature") {
-            head.extensions.insert(unsupported::query_headers(&query)?);
+            unsupported::take_headers(head, &query)?;
         }
         if forms::is_form(head) {
             forms::take(head, body).await

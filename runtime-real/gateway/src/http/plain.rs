@@ -16,7 +16,7 @@ use super::unsupported::{QueryHeaders, without_signature};
 use super::xml;
 use crate::body::Content;
 use crate::errors::broken_body;
-use crate::{conditions, expires};
+use crate::{conditions, object_headers};
 
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
 
@@ -70,10 +70,9 @@ impl S3Route for Plain {
         let S3Request {
             input, method, uri, mut headers, mut extensions, credentials, trailing_headers, ..
         } = request;
-        // The query is signed, so it overrides a header of the same name.
         headers.extend(extensions.remove::<QueryHeaders>().unwrap_or_default().0);
         conditions::take(&mut headers, &mut extensions)?;
-        let query = expires::take_override(uri.query().unwrap_or_default(), &mut extensions)?;
+        let query = object_headers::take_overrides(uri.query().unwrap_or_default(), &mut extensions);
         // Anonymous clients may only read. Their bodies are not buffered, because admission rejects them
         // before `s3s` reads a body.
         let document = extensions.get::<xml::Document>().copied().filter(|_| credentials.is_some());

@@ -269,13 +269,15 @@ fn is_whole(range: &HeaderValue) -> bool {
     numbers.is_some_and(|(last, length)| last.checked_add(1) == Some(length))
 }
 
-/// The `x-amz-*` query parameters of a presigned URL, as which some SDKs send headers. They join the headers
-/// only once the signature is verified, because `s3s` would reject them as unsigned.
+/// Headers that are added once the signature is verified, because `s3s` would reject them as unsigned.
 #[derive(Clone, Default)]
 pub(super) struct QueryHeaders(pub(super) HeaderMap);
 
-pub(super) fn query_headers(query: &Query) -> S3Result<QueryHeaders> {
-    let mut headers = HeaderMap::new();
+/// Turns the `x-amz-*` query parameters of a presigned URL into headers. Some clients pass headers that way,
+/// and some of those also list them as signed headers.
+pub(super) fn take_headers(request: &mut Parts, query: &Query) -> S3Result<()> {
+    let signed = query.iter().find(|(name, _)| name == "X-Amz-SignedHeaders").map_or("", |(_, names)| names);
+    let mut unlisted = HeaderMap::new();
     for (name, value) in query {
         let lower = name.to_ascii_lowercase();
         // SDKs add the checksum of an empty body if they presign the URL before the content is known.
@@ -286,9 +288,13 @@ pub(super) fn query_headers(query: &Query) -> S3Result<QueryHeaders> {
         let invalid = || s3_error!(InvalidArgument, "the query parameter {name:?} is not a valid header");
         let header = HeaderName::from_bytes(lower.as_bytes()).map_err(|_| invalid())?;
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
+        let is_listed = signed.split(';').any(|name| name == lower);
+        let headers = if is_listed { &mut request.headers } else { &mut unlisted };
+        // The query is signed, so it overrides a header of the same name.
         headers.insert(header, value);
     }
-    Ok(QueryHeaders(headers))
+    request.extensions.insert(QueryHeaders(unlisted));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -396,8 +402,13 @@ mod tests {
 
     #[test]
     fn presigned_query_parameters_become_headers() {
-        let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D";
-        let QueryHeaders(headers) = query_headers(&check_request("GET", target, &[]).unwrap()).unwrap();
+        let target = "/b/k?X-Amz-Signature=a&x-amz-meta-colour=blue&x-amz-checksum-crc32=AAAAAA%3D%3D\
+            &X-Amz-SignedHeaders=host%3Bx-amz-acl&x-amz-acl=private";
+        let mut request = request("GET", target, &[]);
+        let query = check(&request, "/b/k").unwrap();
+        take_headers(&mut request, &query).unwrap();
+        assert_eq!(Vec::from_iter(request.headers.keys()), ["x-amz-acl"]);
+        let QueryHeaders(headers) = request.extensions.remove().unwrap();
         assert_eq!((headers.len(), &headers["x-amz-meta-colour"]), (1, &HeaderValue::from_static("blue")));
     }
 }

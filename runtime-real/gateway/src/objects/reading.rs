@@ -5,7 +5,7 @@ use std::ops;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use axum::http::header::{CONTENT_RANGE, EXPIRES, IF_RANGE};
+use axum::http::header::{CONTENT_RANGE, IF_RANGE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairn_client::{ClientError, FileReader, FileStatus};
@@ -179,13 +179,8 @@ fn if_range_matches(headers: &HeaderMap, status: &FileStatus, metadata: &ObjectM
     }
 }
 
-/// The response, with its `Expires` header.
-fn with_expires<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -> S3Response<T> {
-    let mut response = S3Response::new(output);
-    if let Some(value) = crate::expires::response_header(request, &metadata.headers) {
-        response.headers.insert(EXPIRES, value);
-    }
-    response
+fn with_stored_headers<T>(output: T, request: &Extensions, metadata: &ObjectMetadata) -> S3Response<T> {
+    S3Response::with_headers(output, crate::object_headers::for_response(request, &metadata.headers))
 }
 
 pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiResult<GetObjectOutput> {
@@ -197,7 +192,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiRes
     Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
     let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = GetObjectOutput::default();
-    describe!(output, input, &status, &metadata, span);
+    describe!(output, &status, &metadata, span);
     output.expiration =
         user.expiration(&input.key, &status).filter(|_| !user.is_noncurrent(&object, &status));
     output.version_id = user.found_id(&object, &status).await?;
@@ -207,7 +202,7 @@ pub(crate) async fn get(store: &Store, req: S3Request<GetObjectInput>) -> ApiRes
     // Limit the length: the file may have grown beyond what its ETag describes.
     output.body =
         reader.map(|reader| StreamingBlob::wrap(Body::new(reader, span.bytes.start, span.length())));
-    Ok(with_expires(output, &req.extensions, &metadata))
+    Ok(with_stored_headers(output, &req.extensions, &metadata))
 }
 
 pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> ApiResult<HeadObjectOutput> {
@@ -219,13 +214,13 @@ pub(crate) async fn head(store: &Store, req: S3Request<HeadObjectInput>) -> ApiR
     Conditions::of(&req.extensions).check_reading(&status, &metadata)?;
     let span = Span::of(input.range, input.part_number, &req.headers, &status, &metadata)?;
     let mut output = HeadObjectOutput::default();
-    describe!(output, input, &status, &metadata, span);
+    describe!(output, &status, &metadata, span);
     output.expiration =
         user.expiration(&input.key, &status).filter(|_| !user.is_noncurrent(&object, &status));
     output.version_id = user.found_id(&object, &status).await?;
     (output.object_lock_mode, output.object_lock_retain_until_date, output.object_lock_legal_hold_status) =
         user.lock_headers(&object, &status);
-    let mut response = with_expires(output, &req.extensions, &metadata);
+    let mut response = with_stored_headers(output, &req.extensions, &metadata);
     if !metadata.tags.is_empty() {
         response.headers.insert("x-amz-tagging-count", metadata.tags.len().into());
     }

@@ -166,6 +166,9 @@ impl User {
         if listed_parts.is_empty() {
             return Err(s3_error!(MalformedXML, "the request lists no parts"));
         }
+        if listed_parts.iter().any(has_unsupported_checksum) {
+            return Err(s3_error!(MalformedXML, "a part's checksum must be a CRC, SHA-1 or SHA-256"));
+        }
         if !listed_parts.is_sorted_by(|a, b| a.part_number < b.part_number) {
             return Err(s3_error!(
                 InvalidPartOrder,
@@ -242,6 +245,20 @@ fn consists_of(metadata: &ObjectMetadata, listed_parts: &[CompletedPart]) -> boo
     };
     let parts: Option<Vec<Part>> = listed_parts.iter().map(part).collect();
     parts.is_none_or(|parts| multipart_etag(&parts) == metadata.etag)
+}
+
+fn has_unsupported_checksum(part: &CompletedPart) -> bool {
+    let CompletedPart {
+        checksum_md5,
+        checksum_sha512,
+        checksum_xxhash3,
+        checksum_xxhash64,
+        checksum_xxhash128,
+        ..
+    } = part;
+    [checksum_md5, checksum_sha512, checksum_xxhash3, checksum_xxhash64, checksum_xxhash128]
+        .into_iter()
+        .any(Option::is_some)
 }
 
 #[cfg(test)]
