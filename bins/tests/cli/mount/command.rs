@@ -55,7 +55,8 @@ fn mount_in_another_namespace_appears_only_there() {
     // Like a container's, this namespace has neither the device nor this process in its `/proc`.
     let mut container = command("unshare", dev.home());
     let script = "mount -t tmpfs none /dev && mount -t tmpfs none /proc && echo ready && exec cat";
-    container.args(["--mount", "sh", "-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let script = format!("{DETACH_COPIED_MOUNTS}\n{script}");
+    container.args(["--mount", "sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut container = KillOnDrop(container.spawn().unwrap());
     assert_eq!(lines(container.0.stdout.take()).next().unwrap(), "ready");
     let id = container.0.id().to_string();

@@ -19,7 +19,7 @@ pub(super) fn with_fstab_line_for(dev: &Dev, path: &str, options: &str, script: 
         mount --bind "$3" /sbin
         trap 'umount --lazy "$at"' EXIT
         show() { findmnt -rno FSTYPE,VFS-OPTIONS "$at" | sed s/,relatime//; }"#;
-    let script = format!("{prelude}\n{script}");
+    let script = format!("{DETACH_COPIED_MOUNTS}\n{prelude}\n{script}");
     let places = [mount_point.to_str().unwrap(), &fstab, helpers.to_str().unwrap(), CAIRN];
     dev.run("unshare", &[&["--mount", "sh", "-ec", &script, "sh"][..], &places].concat()).ok()
 }

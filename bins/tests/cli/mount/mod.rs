@@ -40,6 +40,9 @@ use super::*;
 /// The bit of CAP_SYS_ADMIN, which mounting requires.
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
+/// The first command in a new mount namespace, whose copies of other tests' mounts would keep those in use.
+const DETACH_COPIED_MOUNTS: &str = "umount --all --lazy --no-canonicalize --types fuse.cairn || true";
+
 pub(crate) fn may_mount() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
