@@ -107,6 +107,8 @@ fn commands_show_the_state_and_the_size_of_the_history() {
         .assert_error(2, "at most 1 days");
     dev.cairn_line("--user ann admin s3-versioning docs --max-compliance 9d").assert_error(3, "root");
     assert_contains(&dev.cairn_line("du /").ok(), "in 1 noncurrent versions");
+    assert_contains(&dev.cairn_line("--user root du --walk /docs").ok(), "(with 3 B in 1 noncurrent");
+    assert_contains(&dev.cairn_line("--user ann du --walk /docs").ok(), "(without 3 B in 1 noncurrent");
     assert_eq!(dev.json(&["du", "/docs"])["history_bytes"], 3);
     assert_eq!(dev.json(&["df"])["history_bytes"], 9);
 }

@@ -49,6 +49,8 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
         } else {
             None
         };
+        // Listings show a bucket's history only to root.
+        let includes_history = master_totals.is_some() || cluster.identity().user == "root";
         let Totals { bytes, files, directories, replicated_bytes, incomplete } = match master_totals {
             Some(totals) => totals,
             None => totals_by_listing(cluster, &operand.path, &status).await?,
@@ -64,7 +66,8 @@ pub(crate) async fn du(cluster: &Cluster, out: Output, args: DuArgs) -> Result<(
             format!("{}  {files} files  {directories} directories  {path}", args.units.size(bytes));
         if history.files > 0 {
             text += &format!(
-                "  (with {} in {} noncurrent versions and delete markers)",
+                "  ({} {} in {} noncurrent versions and delete markers)",
+                if includes_history { "with" } else { "without" },
                 args.units.size(history.bytes),
                 history.files
             );
