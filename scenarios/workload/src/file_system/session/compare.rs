@@ -119,7 +119,10 @@ impl Learned {
         same("versioning", status.versioning.as_deref(), node.versioning.as_ref())?;
         let seen = status.version.as_deref().copied().unwrap_or_default();
         let Version { id, lock, .. } = node.version;
-        same("version", (seen.id(), seen.lock), (id, lock))?;
+        // A file of a former bucket keeps its id, but does not show it once its last name is removed.
+        if entry.links > 0 || status.version.is_some() {
+            same("version", (seen.id(), seen.lock), (id, lock))?;
+        }
         // Until a tail is sealed, the time is its primary's estimate.
         if !status.growing {
             self.check_time(node.modified, status.modified_at())?;

@@ -12,6 +12,7 @@ use super::library::creation_mode;
 use super::{Checked, Library, Workspace, violation};
 use crate::appending::join_all;
 use crate::content::Content;
+use crate::file_system::call::BUCKET_PREFIX;
 use crate::file_system::environment::{Failure, Pending};
 use crate::file_system::model::rights::SET_ID;
 use crate::file_system::model::{NodeId, parent};
@@ -70,6 +71,8 @@ fn beside_lease(attempt: &Attempt) -> Option<Attempt> {
             | Clean { .. }
             | Look
     );
+    // Such a call enables versioning if there is no bucket yet.
+    let needs_bucket = attempt.call.paths().iter().any(|path| path.starts_with(BUCKET_PREFIX));
     // An even variant names files by path.
     let mut other =
         Attempt { interface: Interface::Library, variant: attempt.variant & !1, ..attempt.clone() };
@@ -77,7 +80,7 @@ fn beside_lease(attempt: &Attempt) -> Option<Attempt> {
         // The next write clears these bits only if it goes to a new tail.
         *mode &= !SET_ID;
     }
-    is_independent.then_some(other)
+    (is_independent && !needs_bucket).then_some(other)
 }
 
 /// Fences the writer of a file. Returns its final attributes, unless it was deleted.
