@@ -227,18 +227,12 @@ impl Environment for SimEnvironment {
     fn lag_clock(&self) -> Option<LagClock> {
         let cluster = &self.cluster;
         // A new leader cannot tell a step of the wall clock from the time since the last record.
-        let epoch_of = |name: &String| {
-            cluster
-                .world
-                .process(name)
-                .0
-                .wrapping_add(cluster.inspect_master(name, |master| term_of(master).1).unwrap_or(0))
-        };
-        let epoch = if self.has_steady_clocks {
-            0
-        } else {
-            cluster.masters().iter().map(epoch_of).fold(0, u64::wrapping_add)
-        };
+        let masters = cluster.masters();
+        let processes = masters.iter().map(|name| cluster.world.process(name).0).fold(0, u64::wrapping_add);
+        // Not their sum, which stays the same if the others' terms rise by that of a master that stops.
+        let terms =
+            masters.iter().filter_map(|name| cluster.inspect_master(name, |master| term_of(master).1));
+        let epoch = if self.has_steady_clocks { 0 } else { processes ^ (terms.max().unwrap_or(0) << 32) };
         (!self.has_jumps).then(|| LagClock { epoch, now: cluster.world.now() })
     }
 

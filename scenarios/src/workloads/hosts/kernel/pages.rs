@@ -20,6 +20,8 @@ pub(in crate::workloads::hosts) struct Pages {
     /// The pages that a shared mapping has changed, by offset, as the writes that store them.
     dirty: BTreeMap<usize, Write>,
     is_invalidation_due: bool,
+    /// Where a short read has found the end of the file, below `size`. A mapping gets `SIGBUS` beyond it.
+    short_read_end: Option<u64>,
 }
 
 impl Pages {
@@ -29,6 +31,7 @@ impl Pages {
         }
         self.is_invalidation_due |= size != self.size;
         self.size = size;
+        self.short_read_end = None;
     }
 
     /// Raises the length, as storing data in the cache does.
@@ -61,7 +64,8 @@ impl Pages {
         byte: u8,
         at: UnixNs,
     ) -> Option<Write> {
-        let offset = usize::try_from(offset).ok().filter(|_| offset < self.size)?;
+        let offset =
+            usize::try_from(offset).ok().filter(|_| offset < self.short_read_end.unwrap_or(self.size))?;
         *self.bytes.get_mut(offset)? = byte;
         let start = offset / PAGE * PAGE;
         let end = (start + PAGE).min(self.size as usize);
@@ -85,6 +89,9 @@ impl Pages {
     pub(in crate::workloads::hosts) fn fill(&mut self, bytes: &[u8]) -> Vec<u8> {
         let end = self.bytes.len() + self.missing().1;
         self.bytes.extend_from_slice(bytes);
+        if (self.bytes.len() as u64) < self.size {
+            self.short_read_end = Some(self.bytes.len() as u64);
+        }
         self.bytes.resize(end, 0);
         self.bytes[..self.size as usize].to_vec()
     }

@@ -152,10 +152,15 @@ impl Workspace {
     /// Returns whether the last cycle between two directories has copied all of `target` since its demotion.
     /// The opposite mirror then needs no rewind.
     fn is_switched_over(&self, source: &str, target: &str) -> bool {
-        let common = self.common_snapshots(source, target).filter_map(|(name, _)| self.cycles.get(name));
-        common.max_by_key(|cycle| cycle.number).is_some_and(|cycle| {
+        let common =
+            self.common_snapshots(source, target).filter_map(|(name, _)| self.cycles.get_key_value(name));
+        let open_base = self.state.standby(target).and_then(|standby| standby.cycle.as_ref());
+        common.max_by_key(|(_, cycle)| cycle.number).is_some_and(|(name, cycle)| {
             let states = cycle.demoted_state.as_ref().zip(self.demoted_state(target));
-            cycle.exclude.is_none() && states.is_some_and(|(copied, current)| Arc::ptr_eq(copied, current))
+            // A cycle from another base has changed the working tree, so the master must assume a divergence.
+            open_base.is_none_or(|base| base.as_ref() == Some(name))
+                && cycle.exclude.is_none()
+                && states.is_some_and(|(copied, current)| Arc::ptr_eq(copied, current))
         })
     }
 
