@@ -1,8 +1,9 @@
 //! Forgets quarantined files that were removed from outside, so that their bytes are not reported until they
 //! are due.
 //!
-//! Cleanups remove all files or the oldest. Each round therefore probes a few of the oldest, one at a time,
-//! and goes on for as long as it finds missing ones.
+//! Each round probes a few files, one at a time, and goes on for as long as it finds missing ones. Most
+//! cleanups remove all files or the oldest, so every other round starts at the oldest. The rounds between
+//! work through the rest.
 
 use alloc::format;
 
@@ -24,6 +25,9 @@ const MAX_FOUND_PER_VOLUME: usize = 4;
 pub(super) struct MissingFiles {
     round: Option<Round>,
     next_round: Time,
+    /// The position up to which the rounds have got since they last reached the end.
+    furthest: usize,
+    resumes_next: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -38,16 +42,20 @@ impl Quarantine {
     /// Starts a round if one is due.
     pub(crate) fn probe_files(&mut self, cx: &mut Context) {
         if self.missing.round.is_none() && self.missing.next_round <= cx.now {
-            self.probe_next(cx, Round::default());
+            let position = if self.missing.resumes_next { self.missing.furthest } else { 0 };
+            self.missing.resumes_next ^= true;
+            self.probe_next(cx, Round { position, ..Round::default() });
         }
     }
 
     fn probe_next(&mut self, cx: &mut Context, round: Round) {
         let may_continue = round.found_in_a_row < MAX_FOUND_PER_VOLUME * usize::from(cx.setup.volumes);
         let next = self.purges.get(round.position);
-        if let Some(purge) = next.filter(|purge| may_continue && purge.due + PROBE_INTERVAL <= purge_due(cx))
-        {
-            self.missing = MissingFiles { round: Some(round), next_round: cx.now + PROBE_INTERVAL };
+        let next = next.filter(|purge| purge.due + PROBE_INTERVAL <= purge_due(cx));
+        self.missing.furthest = next.map_or(0, |_| self.missing.furthest.max(round.position));
+        if let Some(purge) = next.filter(|_| may_continue) {
+            self.missing.round = Some(round);
+            self.missing.next_round = cx.now + PROBE_INTERVAL;
             let read = DiskRequest::Read { path: purge.path.clone(), offset: 0, length: 1 };
             cx.out.disk(read, Continuation::QuarantineProbed(purge.path.clone()));
         } else if round.missing > 0 {

@@ -232,8 +232,24 @@ impl Rig {
         }
     }
 
+    /// Gives the quarantine a file of this kind that stays. Those of the changes are purged at once.
+    fn fill_quarantine(&mut self, owner: Owner, kind: &str) {
+        for (index, root) in self.roots(owner).into_iter().enumerate() {
+            let path = root.join(kind.replace('#', "0"));
+            if !path.exists() {
+                self.daemons(owner)[index].kill();
+                fs::write(path, "dropped").unwrap();
+                self.daemons(owner)[index].start();
+                self.cluster.wait_settled();
+            }
+        }
+    }
+
     pub(super) fn run_case(&mut self, owner: Owner, kind: &str, harm: Harm, outcome: Outcome) {
         self.collect_kinds();
+        if kind.starts_with("quarantine/") {
+            self.fill_quarantine(owner, kind);
+        }
         assert!(self.change(PATIENT), "the cluster accepts changes");
         let kind = kind.strip_suffix(LARGE).inspect(|kind| self.grow(owner, kind)).unwrap_or(kind);
         let paths = eventually(kind, || Some(self.paths_of(owner, kind)).filter(|paths| !paths.is_empty()));

@@ -178,3 +178,18 @@ fn the_quarantine_is_purged_as_fast_as_it_is_filled() {
     world.pass(4_000);
     assert_eq!(world.nodes[0].disk.find("quarantine/").len(), 0);
 }
+
+#[test]
+fn file_removed_from_outside_is_forgotten_wherever_it_is_in_the_queue() {
+    for removed in [0, 15, 29] {
+        let mut world = World::with(|_| {});
+        for chunk in 1..=15 {
+            world.store(&[0], chunk, b"bytes");
+            world.drop_replica(chunk, V2, DropReason::Reclaimed);
+        }
+        let path = world.nodes[0].disk.find("quarantine/")[removed].clone();
+        world.nodes[0].disk.delete(&path);
+        world.pass(100_000);
+        assert_eq!(world.nodes[0].machine.quarantine.len(), 29, "{path:?}");
+    }
+}
