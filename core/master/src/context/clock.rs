@@ -18,6 +18,8 @@ pub(crate) struct Wall {
     pending_steps: u32,
     /// Whether the clock has made a step that this master could not log.
     has_unlogged_step: bool,
+    /// The timestamp of the last record that this master has applied as a follower, and when it did so.
+    last_record: (UnixMs, Time),
 }
 
 impl Wall {
@@ -31,6 +33,10 @@ impl Wall {
 
     pub(crate) fn is_settled(&self) -> bool {
         self.pending_steps == 0
+    }
+
+    pub(crate) fn on_applied(&mut self, now: Time, catalog: &Catalog) {
+        self.last_record = (catalog.latest(), now);
     }
 
     pub(crate) fn on_clock_stepped(&mut self) {
@@ -59,9 +65,14 @@ impl Wall {
     pub(crate) fn compare_clock(&mut self, now: Time, catalog: &Catalog) -> Option<Change> {
         let latest = catalog.latest();
         let actual = self.at(now);
-        // Otherwise part of that step would pass for downtime, and expire trash entries early.
-        let downtime = if core::mem::take(&mut self.has_unlogged_step) { 0 } else { MAX_DOWNTIME_MS };
-        let expected = UnixMs(actual.0.clamp(latest.0, latest.0.saturating_add(downtime)));
+        let elapsed_ms = if core::mem::take(&mut self.has_unlogged_step) {
+            // By the wall clock, part of that step would pass for downtime, and expire trash entries early.
+            let (stamped, applied) = self.last_record;
+            if stamped == latest { now.since(applied).as_ms() } else { 0 }
+        } else {
+            actual.0.saturating_sub(latest.0)
+        };
+        let expected = UnixMs(latest.0.saturating_add(elapsed_ms.min(MAX_DOWNTIME_MS)));
         self.step_clock(catalog, expected, actual)
     }
 

@@ -231,6 +231,7 @@ impl Master {
     fn apply_foreign_entry(&mut self, entry: &Entry) -> Result<(), String> {
         if entry.op != 0 {
             let applied = self.cx.catalog.apply(&read_record(entry.index, entry.op, &entry.payload)?);
+            self.cx.wall.on_applied(self.cx.now, &self.cx.catalog);
             for event in applied.events {
                 hint_receiver::on_catalog_event(&self.cx, &mut self.cluster.locations, event);
             }

@@ -80,3 +80,17 @@ fn clock_step_does_not_change_when_the_trash_expires() {
         f.time_until(|f| f.rig.status().trash == 0)
     });
 }
+
+#[test]
+fn follower_whose_clock_stepped_counts_the_time_since_it_applied_the_last_record() {
+    let rig = Rig::new();
+    let catalog = rig.master.catalog();
+    let elected = Time::ZERO + Span::from_ms(600_000);
+    let rows = [(-700_000, Some(-700_000)), (-5_000, Some(-5_000)), (HOUR, Some(HOUR))];
+    assert_table(&rows, |by| {
+        let mut wall = Wall::new(ahead(catalog, 0));
+        wall.on_applied(Time::ZERO, catalog);
+        assert!(wall.set(elected, ahead(catalog, by), None).is_none());
+        signed(wall.compare_clock(elected, catalog))
+    });
+}
