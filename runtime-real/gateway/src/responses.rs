@@ -87,8 +87,14 @@ impl Encoding {
         Encoding(Some(EncodingType::from_static(EncodingType::URL)))
     }
 
-    pub(crate) fn parse(kind: &Option<EncodingType>) -> S3Result<Encoding> {
+    /// `echoed` are the parameters that the response repeats.
+    pub(crate) fn parse(kind: &Option<EncodingType>, echoed: [&Option<String>; 3]) -> S3Result<Encoding> {
+        let is_invalid_in_xml = |byte: u8| byte < b' ' && !b"\t\n\r".contains(&byte);
+        let needs_encoding = echoed.into_iter().flatten().any(|text| text.bytes().any(is_invalid_in_xml));
         match kind.as_ref().map(EncodingType::as_str) {
+            None | Some("") if needs_encoding => {
+                Err(s3_error!(InvalidArgument, "a parameter has a control character; set encoding-type=url"))
+            }
             None | Some("" | EncodingType::URL) => Ok(Encoding(kind.clone())),
             Some(other) => Err(s3_error!(InvalidArgument, "encoding-type must be url, not {other:?}")),
         }

@@ -351,7 +351,8 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let limit = limit(input.max_keys)?;
-        let encoding = Encoding::parse(&input.encoding_type)?;
+        let encoding =
+            Encoding::parse(&input.encoding_type, [&input.prefix, &input.delimiter, &input.marker])?;
         let query = ListQuery::new(&input.prefix, &input.delimiter, &input.marker, limit);
         let page = user.objects(&input.bucket, query, &encoding).await?;
         respond(ListObjectsOutput {
@@ -373,7 +374,8 @@ impl S3 for Store {
         let input = req.input;
         let user = User::of(&req.extensions)?;
         let limit = limit(input.max_keys)?;
-        let encoding = Encoding::parse(&input.encoding_type)?;
+        let encoding =
+            Encoding::parse(&input.encoding_type, [&input.prefix, &input.delimiter, &input.start_after])?;
         let token = input.continuation_token.as_deref().map(read_token).transpose()?;
         let query =
             ListQuery::new(&input.prefix, &input.delimiter, &token.or(input.start_after.clone()), limit);

@@ -110,7 +110,11 @@ fn invalid_keys_and_headers_are_client_errors() {
     for prefix in ["\t/".to_owned(), "a/".repeat(3000)] {
         assert_eq!(code_of("GET", &format!("/site?prefix={prefix}"), &[]), "200");
     }
-    assert_eq!(code_of("GET", "/site?encoding-type=other", &[]), "400 InvalidArgument");
+    for query in
+        ["encoding-type=other", "prefix=%01", "list-type=2&start-after=%1F", "uploads=&delimiter=%02"]
+    {
+        assert_eq!(code_of("GET", &format!("/site?{query}"), &[]), "400 InvalidArgument", "{query}");
+    }
     let long = "x".repeat(9000);
     for (method, target) in [("PUT", "/site/k"), ("PUT", "/site/k/"), ("POST", "/site/k?uploads")] {
         assert_eq!(code_of(method, target, &[("cache-control", &long)]), "400 MetadataTooLarge", "{target}");

@@ -246,7 +246,8 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> ApiResult
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let limit = limit(input.max_uploads)?;
-    let encoding = Encoding::parse(&input.encoding_type)?;
+    let encoding =
+        Encoding::parse(&input.encoding_type, [&input.prefix, &input.delimiter, &input.key_marker])?;
     let prefix = input.prefix.clone().unwrap_or_default();
     let marker = (input.key_marker.clone().unwrap_or_default(), input.upload_id_marker.clone());
     let is_later = |id: &String, key: &String| match &marker {

@@ -192,7 +192,8 @@ pub(crate) async fn list_versions(
     let input = req.input;
     let user = User::of(&req.extensions)?;
     let limit = limit(input.max_keys)?;
-    let encoding = Encoding::parse(&input.encoding_type)?;
+    let encoding =
+        Encoding::parse(&input.encoding_type, [&input.prefix, &input.delimiter, &input.key_marker])?;
     let query = ListQuery::new(&input.prefix, &input.delimiter, &input.key_marker, limit);
     let mut output = ListObjectVersionsOutput {
         name: Some(input.bucket.clone()),
