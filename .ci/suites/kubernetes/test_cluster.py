@@ -176,7 +176,11 @@ def masters_grow_and_shrink() -> None:
 
 def immutable_values_can_be_changed() -> None:
     """Follows "Enlarge the disks" in the guide, except that the claims of this cluster cannot be expanded."""
-    before = {pod["metadata"]["uid"] for pod in pods("chunkserver")}
+
+    def chunkservers() -> set[str]:
+        return {pod["metadata"]["uid"] for pod in await_pods("chunkserver", 3)}
+
+    store("/before-the-enlargement", "kept")
     upgrade = ["helm", "upgrade", "--reset-then-reuse-values", "cairn", str(CHART)]
     larger = "--set=chunkserver.persistence.size=200Gi"
     require("Enlarge the disks" in refusal(*upgrade, larger), "the upgrade failed for another reason")
@@ -186,10 +190,14 @@ def immutable_values_can_be_changed() -> None:
     (template,) = get("statefulset", "cairn-chunkserver")["spec"]["volumeClaimTemplates"]
     require(template["spec"]["resources"]["requests"]["storage"] == "200Gi", "the size is unchanged")
     require(get("storageclass", "cairn")["parameters"]["inodes"] == "1000", "the parameter is unchanged")
+    # `kubectl rollout restart` leaves an annotation on the pods that the new StatefulSet lacks, so it replaces them.
+    run("kubectl", "rollout", "status", "--timeout=30m", "statefulset/cairn-chunkserver", timeout=1900)
+    require(run("cairn", "cat", "/before-the-enlargement") == "kept", "the file changed")
 
+    before = chunkservers()
     run("kubectl", "delete", "statefulset/cairn-chunkserver", "storageclass/cairn", "--cascade=orphan")
     install()
-    require({pod["metadata"]["uid"] for pod in await_pods("chunkserver", 3)} == before, "a chunkserver was replaced")
+    require(chunkservers() == before, "a chunkserver was replaced")
 
 
 def reinstall_finds_its_data() -> None:
