@@ -419,6 +419,7 @@ impl Catalog {
     /// Detaches a file or a whole tree in one step and lists it in the trash.
     pub(super) fn commit_discard(&mut self, plan: &Discard<'_>, at: UnixMs) -> TrashId {
         self.update_floor_on_unlink(&plan.by.user, plan.node);
+        self.remember_restrictions(plan.node);
         self.namespace.detach(plan.node, at);
         let node = self.namespace.existing_node(plan.node);
         let mut undelete_ms = plan.retention.duration_ms;

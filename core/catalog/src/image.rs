@@ -23,6 +23,7 @@ use super::lifecycles::Lifecycles;
 use super::locks::Locks;
 use super::masters::Masters;
 use super::names::namespace::Namespace;
+use super::names::restrictions::Restrictions;
 use super::names::trash::Trash;
 use super::principals::Principals;
 use super::quotas::Quotas;
@@ -57,7 +58,7 @@ use cairn_core_types::time::UnixMs;
 /// - 11: feeds and standbys. The trees of the feeds follow those of the snapshots. Written only if there are
 ///   any.
 /// - 12: [`Lifecycles`], the [`Origins`] of standbys, the [`Leases`] of streams, the
-///   [`LargeRestore`], and the versioned [`Buckets`].
+///   [`LargeRestore`], the versioned [`Buckets`], and the [`Restrictions`] of deleted files.
 type Head = (ClusterId, u32, u64, UnixMs, Rules);
 
 /// Everything except the trees, in encoding order.
@@ -143,6 +144,7 @@ impl Catalog {
             record.value(&(&self.lifecycles, &self.origins, &self.leases));
             self.restore.write(&mut record);
             record.value(&self.buckets);
+            record.table(&self.restrictions);
         }
         let Record { bytes: rest, tables } = record;
         let Namespace { nodes, entries, extents, metadata, contents, links, .. } = &self.namespace;
@@ -239,6 +241,7 @@ impl Catalog {
         let (mut lifecycles, mut origins, mut leases) = <(Lifecycles, Origins, Leases)>::default();
         let mut restore = LargeRestore::default();
         let mut buckets = Buckets::default();
+        let mut restrictions = Restrictions::default();
         let rest = match version {
             1 => {
                 let (head, a, b, c, d, e, f, g, h, i) =
@@ -305,6 +308,7 @@ impl Catalog {
                         leases,
                         restore,
                         buckets,
+                        restrictions,
                     ) = codec::decode::<_, MAX_DECODED_BYTES>(&image.rest).ok()?;
                 } else if version == 11 {
                     (base, unconfirmed, evicted, early_deletions, feeds, standbys) =
@@ -345,6 +349,7 @@ impl Catalog {
         namespace.metadata = metadata;
         namespace.contents = contents;
         namespace.links = links;
+        namespace.linked_bytes.0 = namespace.count_linked_bytes();
         let (packs, mut locks, memory_only, range_tokens);
         let (mut classes, mut snapshots);
         (packs, chunks.dead_bytes, locks, (classes, chunks.scratch, snapshots, chunks.snapshot_only)) =
@@ -380,6 +385,7 @@ impl Catalog {
             chunks,
             uploads,
             trash,
+            restrictions,
             tails,
             dedup,
             draining,

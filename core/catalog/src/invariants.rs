@@ -53,6 +53,8 @@ impl Catalog {
             ("locks", locks.by_holder == self.locks.by_holder),
             ("snapshots", snapshots.by_directory == self.snapshots.by_directory),
             ("versioned buckets", nodes.all(|(id, node)| node.directory().is_none() || is_indexed(id))),
+            ("hard-linked files", namespace.count_linked_bytes() == *self.namespace.linked_bytes),
+            ("restrictions", self.restrictions.iter().all(|(name, _)| namespace.node(*name).is_some())),
             ("marked nodes", namespace.has_marks_of(&self.namespace)),
         ];
         match indexes.into_iter().find(|(_, is_equal)| !is_equal) {

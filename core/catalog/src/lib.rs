@@ -167,7 +167,7 @@ pub struct Counts {
 /// Disk usage in bytes, counting all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Space {
-    /// Used by files, excluding the trash.
+    /// Used by files, excluding the trash. A file with hard links counts here until its last name is freed.
     pub files: u64,
     /// Used by the trash.
     pub trash: u64,
@@ -211,6 +211,7 @@ pub struct Catalog {
     chunks: ChunkTable,
     uploads: Uploads,
     trash: Trash,
+    restrictions: names::restrictions::Restrictions,
     tails: Tails,
     dedup: Dedup,
     /// Servers that are being drained.
@@ -320,7 +321,7 @@ impl Catalog {
 
     /// Returns the disk usage by category, counting all replicas.
     pub fn space(&self) -> Space {
-        let files = self.namespace.totals().bytes;
+        let files = self.namespace.totals().bytes.wrapping_add(*self.namespace.linked_bytes);
         let trash = self.trash.bytes() - self.retained_bytes();
         let uploads = self.chunks.upload_bytes();
         let dead = self.chunks.dead_bytes.saturating_sub(self.chunks.snapshot_only.dead_bytes)
@@ -386,6 +387,9 @@ impl Catalog {
         }
         if self.buckets.is_used() {
             self.buckets.hash(&mut hasher);
+        }
+        if !self.restrictions.is_empty() {
+            self.restrictions.hash(&mut hasher);
         }
         hasher.finish()
     }

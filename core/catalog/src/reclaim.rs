@@ -60,6 +60,7 @@ impl Catalog {
                 _ => None,
             };
             self.erase_xattrs(cursor);
+            self.restrictions.remove(&cursor);
             self.classes.erase(cursor);
             self.snapshots.erase(cursor);
             self.feeds.erase(cursor);

@@ -158,6 +158,9 @@ pub const LARGE_RESTORES: u32 = 9;
 /// Adds versioned buckets and object lock.
 pub const VERSIONING: u32 = 9;
 
+/// A deleted file stays protected by the permissions that its directories had.
+pub const FORMER_DIRECTORIES: u32 = 9;
+
 /// The level of this release.
 pub const LATEST: u32 = DISTINCT_FILE_IDS;
 

@@ -7,5 +7,6 @@ pub(super) mod node;
 mod numbered;
 pub(super) mod path;
 pub(super) mod permission;
+pub(super) mod restrictions;
 pub(super) mod search_permission;
 pub(super) mod trash;

@@ -23,6 +23,7 @@ use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
 use super::path::Path;
 use super::permission::{self, EXECUTE, READ, ROOT_USER, STICKY, WRITE};
+use crate::derived::Derived;
 use crate::files::file::Extents;
 use crate::id_skip::IdSkip;
 use crate::tree::Tree;
@@ -81,6 +82,9 @@ pub(crate) struct Namespace {
     /// Hard links, keyed by file and link. Each link is a node of its own in a directory.
     #[serde(skip)]
     pub(crate) links: Tree,
+    /// The disk space of the files with hard links. They are in no directory, so no total includes it.
+    #[serde(skip)]
+    pub(crate) linked_bytes: Derived<u64>,
     pub(crate) names: Names,
     next: FileId,
     #[serde(skip)]
@@ -122,6 +126,7 @@ impl Default for Namespace {
             metadata,
             contents,
             links,
+            linked_bytes: Derived(0),
             names,
             next,
             clock: Default::default(),
@@ -148,6 +153,7 @@ impl Namespace {
             metadata,
             contents,
             links,
+            linked_bytes: Derived(0),
             names,
             next,
             clock: Default::default(),

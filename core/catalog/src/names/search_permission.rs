@@ -62,7 +62,7 @@ impl Catalog {
         if !permission::overrides_access(identity)
             && let Some(path) = self.former_path(name)
         {
-            return self.check_former_path(identity, &path, denied);
+            return self.check_former_path(identity, name, &path, denied);
         }
         let mut top = name;
         let mut parent = self.namespace.node(name).ok_or_else(missing)?.parent;
@@ -82,16 +82,20 @@ impl Catalog {
             .of_node(top)
             .filter(|(_, deleted)| deleted.reclaiming.is_none() && deleted.expires != NEVER)
             .ok_or_else(missing)?;
-        self.check_former_path(identity, &deleted.path, denied)
+        self.check_former_path(identity, top, &deleted.path, denied)
     }
 
-    /// Like `check_ancestors`, for a file that was deleted or replaced at `path`.
+    /// Like `check_ancestors`, for a `name` that was deleted or replaced at `path`.
     fn check_former_path(
         &self,
         identity: &Identity,
+        name: FileId,
         path: &str,
         denied: impl Fn() -> MasterError,
     ) -> Result<bool, MasterError> {
+        if !self.could_search_above(identity, name) {
+            return Err(denied());
+        }
         let path = Path::parse(path)?;
         match self.namespace.deepest(identity, &path) {
             Err(MasterError::PermissionDenied { .. }) => Err(denied()),

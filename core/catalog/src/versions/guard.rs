@@ -206,9 +206,10 @@ impl Catalog {
     }
 
     /// Whether a name is the history directory of a bucket, or below it.
-    pub(super) fn is_in_history(&self, name: FileId) -> bool {
+    pub(crate) fn is_in_history(&self, name: FileId) -> bool {
         let mut nodes = self.ancestry(name).filter_map(|id| self.namespace.node(id));
-        nodes.any(|node| &*node.name == HISTORY_DIRECTORY && self.buckets.contains(node.parent))
+        !self.buckets.is_empty()
+            && nodes.any(|node| &*node.name == HISTORY_DIRECTORY && self.buckets.contains(node.parent))
     }
 
     /// Whether any name of a node is at or in a versioned bucket.

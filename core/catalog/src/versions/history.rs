@@ -242,6 +242,7 @@ impl Catalog {
             if self.namespace.stored_version(entry).is_some_and(|stored| stored.is_marker) {
                 self.store_version(entry, Some(version));
             }
+            self.remember_restrictions(entry);
             let slot = self.history_slot(key, version.id(), at);
             self.move_version(entry, slot, at, events);
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use cairn_core::client::{Caller, ClientRequest, ClientResponse, ClientResult, FileEdit};
 use cairn_core::error::{ClientError, MasterError};
 use cairn_core::id::{Address, ChunkId, ExclusiveWriter, FileId};
+use cairn_core::levels;
 use cairn_core::message::{
     Deletion, FeedSettings, FeedStart, FileKind, FileStatus, FileToDelete, Hold, Identity, MasterReply,
     MasterRequest, QuotaLimits, Replaces, Schedule, StandbyAction, StorageClass, StorageOptions,
@@ -44,6 +45,8 @@ struct GuestRights {
     file: Rights,
     /// Whether the user holds the file open, as far as the permissions allow it.
     is_held: bool,
+    /// Whether the directory is open to all while a file is deleted from it. Otherwise it is opened at the end.
+    is_open_at_deletion: bool,
 }
 
 impl GuestRights {
@@ -62,7 +65,7 @@ impl GuestRights {
         if directory.grants(&identity("guest"), WRITE | SEARCH) {
             directory.special = STICKY;
         }
-        GuestRights { directory, file, is_held: rng.chance(1, 2) }
+        GuestRights { directory, file, is_held: rng.chance(1, 2), is_open_at_deletion: rng.chance(1, 2) }
     }
 
     fn directory_allows(&self, bits: u8) -> bool {
@@ -138,7 +141,12 @@ async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult
     master(root, R::CreateSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
     let settings = Some(FeedSettings { bytes: 4_096, group: Some("outsiders".into()) });
     master(root, R::SetFeed { path: DIRECTORY.into(), settings }).await?;
+    let open = Rights::plain("owner", "owner", 0o755);
+    if guest_rights.is_open_at_deletion {
+        set_rights(root, DIRECTORY, &open).await?;
+    }
     master(owner, R::Delete { path: INSIDE.into(), recursive: false }).await?;
+    set_rights(root, DIRECTORY, &guest_rights.directory).await?;
     let in_snapshot =
         status(owner, "Stat", R::Stat { path: format!("{DIRECTORY}/.snapshot/{SNAPSHOT}/file") }).await?;
     let keeps_trash = crate::plan::keeps_trash(&cluster.shape);
@@ -203,6 +211,19 @@ async fn try_all(cluster: &Cluster, guest_rights: &GuestRights) -> RequestResult
         }
     }
     master(root, R::DeleteSnapshot { path: DIRECTORY.into(), name: SNAPSHOT.into() }).await?;
+    let remembers_directories =
+        cluster.catalog(|catalog| catalog.rules().level >= levels::FORMER_DIRECTORIES);
+    if keeps_trash
+        && remembers_directories == Some(true)
+        && !guest_rights.is_open_at_deletion
+        && !guest_rights.allows(READ)
+    {
+        set_rights(root, DIRECTORY, &open).await?;
+        let request = R::LocateFile { file: deleted.id, offset: 0, length: 1 };
+        if !is_denied(&guest.call(ClientRequest::Master(request)).await) {
+            allowed.push("a deleted file, once its directory is open".to_owned());
+        }
+    }
     Ok(allowed)
 }
 

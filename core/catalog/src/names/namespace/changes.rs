@@ -4,7 +4,7 @@ use super::journal::{Name, NodeChange};
 use super::{Attributes, EntrySlot, NOWHERE, Namespace, entry_key, link_key};
 use crate::files::file::{Contents, Extent, Extents, File};
 use crate::names::node::{Directory, Kind, Node, Weight};
-use crate::tree::number::{key, put};
+use crate::tree::number::{key, put, take_key};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use cairn_core_types::id::FileId;
@@ -32,6 +32,7 @@ impl Namespace {
                 self.put(directory, &Node { modified, changed, ..self.existing_node(directory) });
             }
             node.parent = NOWHERE;
+            self.linked_bytes.0 = self.linked_bytes.wrapping_add(node.weight().bytes);
         }
         node.changed = Some(self.clock.time(at));
         if node.link_count.is_none() && self.links_of(file).nth(MAX_UNCOUNTED_LINKS - 1).is_some() {
@@ -70,8 +71,23 @@ impl Namespace {
     /// Removes a hard link. Returns the file if that was its last name.
     pub(crate) fn remove_link(&mut self, file: FileId, name: FileId) -> Option<FileId> {
         self.links.remove(&link_key(file, name));
-        let was_last = self.links_of(file).next().is_none() && self.node(file).is_some();
-        was_last.then_some(file)
+        let node = self.node(file).filter(|_| self.links_of(file).next().is_none())?;
+        self.linked_bytes.0 = self.linked_bytes.wrapping_sub(node.weight().bytes);
+        Some(file)
+    }
+
+    /// Computes [`Namespace::linked_bytes`] afresh.
+    pub(crate) fn count_linked_bytes(&self) -> u64 {
+        let mut bytes = 0_u64;
+        let mut previous = NOWHERE;
+        let mut rows = self.links.from(&[]);
+        while let Some((mut key, _)) = rows.next() {
+            let file = take_key(&mut key).map_or(NOWHERE, FileId);
+            if core::mem::replace(&mut previous, file) != file {
+                bytes = bytes.wrapping_add(self.node(file).map_or(0, |node| node.weight().bytes));
+            }
+        }
+        bytes
     }
 
     /// Creates a node under a free name.
@@ -282,8 +298,11 @@ impl Namespace {
                 directory.below.bytes = directory.below.bytes.wrapping_sub(before.bytes).wrapping_add(bytes);
                 directory.below.length = directory.below.length.wrapping_add(growth);
             });
-        } else if growth != 0 {
-            self.add_length_above_links(id, node, growth);
+        } else if self.links_of(id).next().is_some() {
+            self.linked_bytes.0 = self.linked_bytes.wrapping_sub(before.bytes).wrapping_add(bytes);
+            if growth != 0 {
+                self.add_length_above_links(id, node, growth);
+            }
         }
     }
 

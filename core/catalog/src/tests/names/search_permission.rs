@@ -59,6 +59,45 @@ fn deleted_ancestor_still_restricts_access_to_a_deleted_file() {
 }
 
 #[test]
+fn deleted_file_stays_private_whatever_becomes_of_its_directory() {
+    let deletions = [delete("ann", "/private/below/f", false), delete("ann", "/private/below", true)];
+    let afterwards = [
+        vec![chmod("ann", "/private", 0o755)],
+        vec![rename("ann", "/private", "/other", false)],
+        vec![rename("ann", "/private", "/other", false), mkdir("eve", "/private")],
+        vec![delete("ann", "/private", true), purge(TrashId(2))],
+    ];
+    for deletion in &deletions {
+        for changes in &afterwards {
+            let mut fixture = Fixture::with_directories(&["/private", "/private/below"]);
+            let file = open_to_all(&mut fixture, "/private/below/f");
+            fixture.ok(chmod("ann", "/private", 0o700));
+            fixture.ok(deletion.clone());
+            changes.iter().for_each(|change| drop(fixture.ok(change.clone())));
+            let may_read =
+                |user| fixture.checkpointed().plan_by_content_id(&caller(user), file, 0, 1, 1).is_ok();
+            assert_eq!(["eve", "ann", "root"].map(may_read), [false, true, true], "{deletion:?} {changes:?}");
+            fixture.empty_trash();
+            assert!(fixture.catalog.restrictions.is_empty());
+        }
+    }
+}
+
+#[test]
+fn restored_file_is_protected_only_by_its_new_directories() {
+    let mut fixture = Fixture::with_directories(&["/private"]);
+    let file = open_to_all(&mut fixture, "/private/f");
+    let may_read =
+        |fixture: &Fixture| fixture.catalog.plan_by_content_id(&caller("eve"), file, 0, 1, 1).is_ok();
+    fixture.ok(chmod("ann", "/private", 0o700));
+    fixture.ok(delete("ann", "/private/f", false));
+    fixture.ok(restore("ann", Some(1), "", Some("/public")));
+    assert!(may_read(&fixture));
+    fixture.ok(delete("ann", "/public", false));
+    assert!(may_read(&fixture));
+}
+
+#[test]
 fn records_of_earlier_levels_skip_the_search_permission_check() {
     let mut fixture = Fixture::new();
     fixture.ok(mkdir("ann", "/private"));

@@ -75,6 +75,8 @@ fn a_download_outlasts_an_overwrite_for_a_day() {
     let may_read =
         |fixture: &Fixture, file| fixture.catalog.plan_by_content_id(&caller("bob"), file, 0, 1, 1).is_ok();
     assert_eq!([may_read(&fixture, open), may_read(&fixture, private)], [true, false]);
+    fixture.ok(chmod("ann", "/b/private", 0o755));
+    assert!(!may_read(&fixture, private), "opening its directory does not expose it");
     fixture.now += DAY;
     fixture.ok(Change::RecordTime {});
     assert!(!may_read(&fixture, open));
