@@ -13,6 +13,7 @@ use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visite
 use crate::Catalog;
 use crate::files::chunks::PartialChunk;
 use crate::files::file::Extent;
+use crate::names::namespace::Namespace;
 use crate::shared_map::SharedMap;
 use crate::tree::Tree;
 use cairn_core_types::id::ChunkId;
@@ -116,7 +117,7 @@ struct ChunkUse {
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Uses {
     chunks: SharedMap<ChunkId, ChunkUse>,
-    /// Signed corrections to the chunk table's figures for disk space that is shared by copies, needed only
+    /// Signed corrections to the chunk table's figures for disk space that is shared by copies and holes, needed only
     /// by snapshots, and dead.
     pub shared: i64,
     pub kept: i64,
@@ -129,6 +130,13 @@ pub struct Uses {
 }
 
 impl Uses {
+    /// The totals count a hole at its full length, but the chunk table only knows the zeros that it repeats.
+    fn count_hole(&mut self, namespace: &Namespace, ExtentLocation { file, extent, .. }: ExtentLocation) {
+        let replicas = namespace.node(file).and_then(|node| Some(node.file()?.options.replication));
+        let repeated = (extent.span - u64::from(extent.length)) * u64::from(replicas.unwrap_or(0));
+        self.shared = self.shared.saturating_add_unsigned(repeated);
+    }
+
     /// Returns the dead bytes of the chunks that are at least `percent` dead, which is a multiple of ten.
     pub fn compactable(&self, percent: u8) -> u64 {
         self.dead_by_tenths.iter().skip(usize::from(percent / 10)).sum()
@@ -199,14 +207,26 @@ impl GcPass {
                 continue;
             }
             let GcPass {
-                scan, visited, chunks, lookups, ranges, bytes, page_version: current_version, ..
+                scan,
+                visited,
+                chunks,
+                lookups,
+                ranges,
+                bytes,
+                results,
+                page_version: current_version,
+                ..
             } = self;
+            let live_state = scan.versions[0].namespace.clone();
             // Consecutive extents are usually in the same chunk.
             let mut last_chunk = None;
             let mut is_snapshot_only = false;
             let mut is_partial = false;
             let page = scan.next_page(|version, location| {
                 *current_version = version;
+                if version == 0 && location.extent.repeats() {
+                    results.uses.count_hole(&live_state, location);
+                }
                 let chunk = location.extent.chunk;
                 if last_chunk.replace(chunk) != Some(chunk) {
                     is_snapshot_only = catalog.is_snapshot_only(chunk);
@@ -329,7 +349,7 @@ impl GcPass {
             uses.dead += on_disks(length, total);
             return;
         }
-        uses.shared += on_disks(refs, primary);
+        uses.shared = uses.shared.saturating_add(on_disks(refs, primary));
         uses.kept += on_disks(total, primary);
         uses.dead += on_disks(dead, length.saturating_sub(refs));
     }

@@ -84,7 +84,7 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
         (
             "shared",
             status.shared_bytes,
-            "of the above, stored only once because copies share data".to_owned(),
+            "of the above, not stored because copies share data or files have holes".to_owned(),
         ),
         ("dead", status.dead_bytes, "unused bytes in shared chunks; `cairn compact` frees them".to_owned()),
         ("snapshots", status.snapshot_bytes, snapshot_space_note(cluster, &status).await?),

@@ -227,3 +227,26 @@ let end = (offset + length) as usize;
         image.fixture.check_consistency();
     }
 }
+
+#[test]
+fn space_in_use_leaves_out_holes_and_counts_a_hard_linked_file_once() {
+    let mut image = Image::at_level(levels::LATEST);
+    let stored = |fixture: &Fixture| {
+        let mut pass = crate::GcPass::new(&fixture.catalog);
+        while !pass.step(&fixture.catalog, 1) {}
+        fixture.check_consistency();
+        let space = fixture.catalog.space();
+        (space.files + space.trash - space.shared).saturating_sub_signed(pass.results.uses.shared)
+    };
+    image.grow(TIB, ZEROS);
+    assert_eq!(stored(&image.fixture), 3 * u64::from(ZEROS));
+    image.fixture.link_to("/d/f", "/second");
+    assert_eq!(stored(&image.fixture), 3 * u64::from(ZEROS));
+    image.edit(Edit::Write { file: image.file, offset: TIB, piece: piece(100, 50) });
+    image.fixture.ok(delete("ann", "/d", true));
+    image.fixture.empty_trash();
+    assert_eq!(stored(&image.fixture), 3 * u64::from(ZEROS + 50));
+    image.fixture.ok(delete("ann", "/second", false));
+    image.fixture.empty_trash();
+    assert_eq!(stored(&image.fixture), 0);
+}
