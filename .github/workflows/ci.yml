@@ -33,7 +33,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [advisories, quick-start, previous-release, mount, s3-clients, s3-versioning, hadoop-peers, overwrites, mutant-tests, seeds, fuzz]
+        stage: [advisories, install, quick-start, previous-release, mount, s3-clients, s3-versioning, hadoop-peers, overwrites, mutant-tests, seeds, fuzz]
     uses: ./.github/workflows/stages.yml
     with:
       stages: ${{ matrix.stage }}
