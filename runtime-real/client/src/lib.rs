@@ -56,6 +56,7 @@ pub mod object_store;
 mod options;
 mod quotas;
 mod reader;
+mod scratch;
 #[doc(hidden)]
 pub mod shell_pattern;
 mod snapshots;

@@ -93,8 +93,7 @@ impl Cluster {
     }
 
     /// Reports how far a file, or one page of the files below a directory, has migrated to its storage class.
-    /// Pass [`ClassProgress::next`] as `after` to continue. Data moved or copied out of `scratch` is durable
-    /// once nothing is [`in_memory`](ClassProgress::in_memory).
+    /// Pass [`ClassProgress::next`] as `after` to continue. See also [`Cluster::wait_until_on_disk`].
     pub async fn class_progress(
         &self,
         path: impl Into<String>,

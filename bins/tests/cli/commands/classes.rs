@@ -2,8 +2,20 @@
 
 use super::*;
 
+/// Restarts the three chunkservers with a second volume, which counts as memory.
+pub(crate) fn add_memory_volumes(cluster: &mut Daemons) {
+    let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
+    for number in 0..3 {
+        let memory = cluster.create_local_dir(&format!("memory{number}"));
+        cluster.servers[number].terminate();
+        cluster.servers[number].add_arguments(&["--data", memory.to_str().unwrap()]);
+    }
+    cluster.write_local("server.yaml", settings.as_bytes());
+    cluster.start_servers();
+}
+
 /// Returns the medium of each replica of each chunk of a file.
-fn replicas(cluster: &Daemons, path: &str) -> Vec<Vec<String>> {
+pub(crate) fn replicas(cluster: &Daemons, path: &str) -> Vec<Vec<String>> {
     let status = cluster.json(&["stat", path]);
     let media_of = |chunk: &Value| {
         let replicas = chunk["replicas"].as_array().unwrap().iter();
@@ -75,14 +87,7 @@ fn class_is_set_with_a_note_while_a_chunkserver_is_down() {
 #[ignore = "slow"]
 fn scratch_files_are_in_memory_and_others_are_not() {
     let mut cluster = Daemons::start(3);
-    let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
-    for number in 0..3 {
-        let memory = cluster.create_local_dir(&format!("memory{number}"));
-        cluster.servers[number].terminate();
-        cluster.servers[number].add_arguments(&["--data", memory.to_str().unwrap()]);
-    }
-    cluster.write_local("server.yaml", settings.as_bytes());
-    cluster.start_servers();
+    add_memory_volumes(&mut cluster);
     cluster.cairn(&["mkdir", "/scratch"]).ok();
     cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
     for (length, name) in [(3 << 20, "large"), (3_000, "small")] {

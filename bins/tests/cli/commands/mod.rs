@@ -1,6 +1,6 @@
 //! User commands on files and the namespace.
 
-mod classes;
+pub(crate) mod classes;
 mod cold;
 mod copies;
 mod edits;

@@ -3,6 +3,7 @@
 use rusty_s3::actions::ListParts;
 
 use super::*;
+use crate::commands::classes::{add_memory_volumes, replicas};
 
 #[test]
 fn objects_are_files_through_any_gateway_and_survive_crashes() {
@@ -105,4 +106,20 @@ fn delete_bucket_removes_only_buckets_without_objects() {
     assert_eq!((put.status, remove("2027/"), remove("2026/june/1")), (200, 204, 204));
     assert_eq!(cluster.cairn(&["ls", "/diary"]).ok(), "2026/\n");
     assert_eq!((delete("diary"), delete("diary")), (204, 404));
+}
+
+#[test]
+fn copy_of_a_scratch_file_is_on_disk_when_it_is_acknowledged() {
+    let (mut cluster, _gateway, ann) = start_with_bucket("team");
+    add_memory_volumes(&mut cluster);
+    cluster.cairn(&["mkdir", "/team/scratch"]).ok();
+    cluster.cairn(&["chmod", "777", "/team/scratch"]).ok();
+    cluster.cairn(&["class", "set", "scratch", "/team/scratch"]).ok();
+    cluster.put("/team/scratch/a", &random_bytes(1, 3 << 20));
+    let on_disk = |path| replicas(&cluster, path)[0].iter().filter(|medium| *medium == "hdd").count();
+    until("the source is only in memory", || on_disk("/team/scratch/a") == 0);
+    let source = [("x-amz-copy-source", "/team/scratch/a")];
+    assert_eq!(ann.call("PUT", "/team/scratch/b", &source, b"").status, 200);
+    assert_eq!(ann.call("PUT", "/team/kept", &source, b"").status, 200);
+    assert!(on_disk("/team/kept") >= 2);
 }

@@ -494,6 +494,12 @@ impl PackKey {
         PackKey(class | u64::from(keeping.replicas) << 4 | cold_after_ms << 12)
     }
 
+    /// Whether this is a key of the class `scratch`.
+    #[doc(hidden)]
+    pub fn is_scratch(self) -> bool {
+        self.0 & 0xf == super::StorageClass::Scratch as u64 + 1
+    }
+
     /// The key of a pack that compaction fills with one data shard of a new stripe. It differs from the key
     /// of every class.
     #[doc(hidden)]
