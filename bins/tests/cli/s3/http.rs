@@ -110,9 +110,13 @@ fn invalid_keys_and_headers_are_client_errors() {
     for prefix in ["\t/".to_owned(), "a/".repeat(3000)] {
         assert_eq!(code_of("GET", &format!("/site?prefix={prefix}"), &[]), "200");
     }
-    for query in
-        ["encoding-type=other", "prefix=%01", "list-type=2&start-after=%1F", "uploads=&delimiter=%02"]
-    {
+    for query in [
+        "encoding-type=other",
+        "prefix=%01",
+        "list-type=2&start-after=%1F",
+        "uploads=&delimiter=%02",
+        "uploads=&upload-id-marker=%03",
+    ] {
         assert_eq!(code_of("GET", &format!("/site?{query}"), &[]), "400 InvalidArgument", "{query}");
     }
     let long = "x".repeat(9000);

@@ -248,6 +248,9 @@ pub(crate) async fn list(req: S3Request<ListMultipartUploadsInput>) -> ApiResult
     let limit = limit(input.max_uploads)?;
     let encoding =
         Encoding::parse(&input.encoding_type, [&input.prefix, &input.delimiter, &input.key_marker])?;
+    if input.upload_id_marker.as_ref().is_some_and(|id| id.contains(char::is_control)) {
+        return Err(s3_error!(InvalidArgument, "upload-id-marker has a control character"));
+    }
     let prefix = input.prefix.clone().unwrap_or_default();
     let marker = (input.key_marker.clone().unwrap_or_default(), input.upload_id_marker.clone());
     let is_later = |id: &String, key: &String| match &marker {

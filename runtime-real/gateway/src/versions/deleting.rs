@@ -218,6 +218,14 @@ impl User {
         bypasses_governance: bool,
     ) -> S3Result<Removal> {
         self.check_control(object, Some(version)).await?;
+        // A write could replace that version between the check of the conditions and the removal.
+        if !conditions.is_empty()
+            && version == VersionId::NULL
+            && self.versioning().is_some_and(|state| state.is_suspended)
+        {
+            let reason = "while versioning is suspended, the version null cannot be removed conditionally";
+            return Err(s3_error!(NotImplemented, "{reason}"));
+        }
         if !conditions.is_empty()
             && let Some(status) = self.stat_version(object, Some(version)).await?
         {

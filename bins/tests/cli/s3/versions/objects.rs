@@ -148,6 +148,10 @@ fn conditions_see_the_current_or_the_named_version() {
         [412, 204]
     );
     assert_eq!(ann.ids().len(), 2);
+    assert_eq!(ann.set_versioning("Suspended"), "200");
+    let null = ann.team("PUT", "/a", &[], "null");
+    let matches = [("if-match", null.header("etag").unwrap())];
+    assert_eq!(ann.team("DELETE", "/a?versionId=null", &matches, "").code(), "501 NotImplemented");
 }
 
 #[test]
