@@ -252,7 +252,7 @@ impl GarbageCollector {
         let uses = &self.uses;
         let adjusted = |bytes: u64, more: i64| bytes.saturating_add_signed(more);
         Space {
-            shared: adjusted(space.shared, uses.shared),
+            shared: adjusted(space.shared, uses.shared).saturating_add(uses.holes_in(&space)),
             snapshots: adjusted(space.snapshots, uses.kept),
             dead: adjusted(space.dead, uses.dead),
             ..space

@@ -10,12 +10,12 @@ use core::hash::{Hash, Hasher};
 use core::ops::Bound;
 
 use super::extent_scan::{ExtentLocation, ExtentScan, LOOKUP_COST, Ranges, Visited};
-use crate::Catalog;
 use crate::files::chunks::PartialChunk;
 use crate::files::file::Extent;
 use crate::names::namespace::Namespace;
 use crate::shared_map::SharedMap;
 use crate::tree::Tree;
+use crate::{Catalog, Space};
 use cairn_core_types::id::ChunkId;
 use cairn_core_types::levels;
 use cairn_core_types::reached;
@@ -117,11 +117,14 @@ struct ChunkUse {
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Uses {
     chunks: SharedMap<ChunkId, ChunkUse>,
-    /// Signed corrections to the chunk table's figures for disk space that is shared by copies and holes, needed only
+    /// Signed corrections to the chunk table's figures for disk space that is shared by copies, needed only
     /// by snapshots, and dead.
     pub shared: i64,
     pub kept: i64,
     pub dead: i64,
+    /// The disk space that the totals counted when the pass began, and how much of it was holes.
+    counted: u64,
+    holes: u64,
     /// The dead and the live bytes of the replicated ones, before replication.
     pub replicated_dead: u64,
     pub replicated_live: u64,
@@ -134,7 +137,13 @@ impl Uses {
     fn count_hole(&mut self, namespace: &Namespace, ExtentLocation { file, extent, .. }: ExtentLocation) {
         let replicas = namespace.node(file).and_then(|node| Some(node.file()?.options.replication));
         let repeated = (extent.span - u64::from(extent.length)) * u64::from(replicas.unwrap_or(0));
-        self.shared = self.shared.saturating_add_unsigned(repeated);
+        self.holes = self.holes.saturating_add(repeated);
+    }
+
+    /// Returns the part of `space` that is known to be holes. Whatever was freed since the pass may have been
+    /// a hole, and must not be subtracted twice.
+    pub fn holes_in(&self, space: &Space) -> u64 {
+        self.holes.saturating_sub(self.counted.saturating_sub(space.files.saturating_add(space.trash)))
     }
 
     /// Returns the dead bytes of the chunks that are at least `percent` dead, which is a multiple of ten.
@@ -164,9 +173,11 @@ impl GcPass {
     }
 
     fn with(catalog: &Catalog, primary_versions: usize, scan: ExtentScan) -> GcPass {
+        let Space { files, trash, .. } = catalog.space();
+        let uses = Uses { counted: files.saturating_add(trash), ..Uses::default() };
         GcPass {
             since: catalog.applied(),
-            results: GcResults::default(),
+            results: GcResults { uses, ..GcResults::default() },
             phase: Phase::Marking,
             scan,
             visited: Visited::default(),
@@ -349,7 +360,7 @@ impl GcPass {
             uses.dead += on_disks(length, total);
             return;
         }
-        uses.shared = uses.shared.saturating_add(on_disks(refs, primary));
+        uses.shared += on_disks(refs, primary);
         uses.kept += on_disks(total, primary);
         uses.dead += on_disks(dead, length.saturating_sub(refs));
     }

@@ -231,12 +231,15 @@ let end = (offset + length) as usize;
 #[test]
 fn space_in_use_leaves_out_holes_and_counts_a_hard_linked_file_once() {
     let mut image = Image::at_level(levels::LATEST);
-    let stored = |fixture: &Fixture| {
+    let scan = |fixture: &Fixture| {
         let mut pass = crate::GcPass::new(&fixture.catalog);
         while !pass.step(&fixture.catalog, 1) {}
+        pass.results.uses
+    };
+    let stored = |fixture: &Fixture| {
         fixture.check_consistency();
         let space = fixture.catalog.space();
-        (space.files + space.trash - space.shared).saturating_sub_signed(pass.results.uses.shared)
+        space.files + space.trash - scan(fixture).holes_in(&space)
     };
     image.grow(TIB, ZEROS);
     assert_eq!(stored(&image.fixture), 3 * u64::from(ZEROS));
@@ -246,7 +249,8 @@ fn space_in_use_leaves_out_holes_and_counts_a_hard_linked_file_once() {
     image.fixture.ok(delete("ann", "/d", true));
     image.fixture.empty_trash();
     assert_eq!(stored(&image.fixture), 3 * u64::from(ZEROS + 50));
+    let outdated = scan(&image.fixture);
     image.fixture.ok(delete("ann", "/second", false));
     image.fixture.empty_trash();
-    assert_eq!(stored(&image.fixture), 0);
+    assert_eq!((stored(&image.fixture), outdated.holes_in(&image.fixture.catalog.space())), (0, 0));
 }
