@@ -503,6 +503,7 @@ impl Catalog {
     pub(super) fn commit_restore(&mut self, plan: Restore, at: UnixMs) -> MasterReply {
         invariant!(self.trash.restorable(plan.entry).is_some(), "{} cannot be restored", plan.entry);
         if let Some(deleted) = self.trash.remove(plan.entry) {
+            self.restrictions.remove(&deleted.node);
             self.namespace.attach(deleted.node, plan.to.parent, plan.to.name, at);
             self.touch_restored(deleted.node, at);
         }

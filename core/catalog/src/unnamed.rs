@@ -82,6 +82,7 @@ impl Catalog {
         if let Some((entry, _)) = self.trash.of_node(file) {
             self.trash.remove(entry);
         }
+        self.restrictions.remove(&file);
         self.namespace.attach(file, to.parent, to.name, at);
         self.namespace.touch(file, at);
     }

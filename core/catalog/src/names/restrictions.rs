@@ -1,4 +1,4 @@
-//! Remembers who could search the directories above a name when it was deleted or became a noncurrent version.
+//! Stores the permissions of the directories above a name when it is deleted or becomes a noncurrent version.
 //!
 //! Its file can still be read by id. The directories at its former path are not enough to protect it, because
 //! their owner may remove, rename or open them in the belief that the file is gone.
@@ -36,7 +36,7 @@ impl Restriction {
     }
 }
 
-/// The restrictions of each name that has any. They are removed with its node.
+/// The restrictions of each name that has any. They are removed when it is restored or freed.
 pub(crate) type Restrictions = SharedMap<FileId, Arc<[Restriction]>>;
 
 impl Catalog {

@@ -1,7 +1,7 @@
 //! Forgets quarantined files that were removed from outside, so that their bytes are not reported until they
 //! are due.
 //!
-//! Each round probes a few files, one at a time, and goes on for as long as it finds missing ones. Most
+//! Each round probes a few files, one at a time, and continues for as long as it finds missing ones. Most
 //! cleanups remove all files or the oldest, so every other round starts at the oldest. The rounds between
 //! work through the rest.
 

@@ -92,7 +92,7 @@ fn restored_file_is_protected_only_by_its_new_directories() {
     fixture.ok(chmod("ann", "/private", 0o700));
     fixture.ok(delete("ann", "/private/f", false));
     fixture.ok(restore("ann", Some(1), "", Some("/public")));
-    assert!(may_read(&fixture));
+    assert!(may_read(&fixture) && fixture.catalog.restrictions.is_empty());
     fixture.ok(delete("ann", "/public", false));
     assert!(may_read(&fixture));
 }
