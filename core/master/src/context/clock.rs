@@ -18,7 +18,7 @@ pub(crate) struct Wall {
     pending_steps: u32,
     /// Whether the clock has made a step that this master could not log.
     has_unlogged_step: bool,
-    /// The timestamp of the last record that this master has applied as a follower, and when it did so.
+    /// The timestamp of the last record that this master has applied, and when it did so.
     last_record: (UnixMs, Time),
 }
 

@@ -120,6 +120,7 @@ impl Master {
         let Proposal { command, request_key: waiter, split_deletion } = proposal;
         self.leader.compaction.record_cold_edits(&self.cx, &mut self.leader.class_scan, &command.change);
         let mut applied = self.cx.catalog.apply(&command);
+        self.cx.wall.on_applied(self.cx.now, &self.cx.catalog);
         if applied.reply.is_ok() {
             self.leader.space.packs.on_applied(&self.cx, &command);
             self.leader.duties.on_applied(&command.change);
