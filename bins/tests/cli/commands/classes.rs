@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// Restarts the three chunkservers with a second volume, which counts as memory.
+/// Restarts the chunkservers with a second volume, which counts as memory.
 pub(crate) fn add_memory_volumes(cluster: &mut Daemons) {
     let settings = "media: [hdd, ram]\ntuning: { reserve_bytes: 1048576, reconnect_ms: 100 }\n";
-    for number in 0..3 {
+    for number in 0..cluster.servers.len() {
         let memory = cluster.create_local_dir(&format!("memory{number}"));
         cluster.servers[number].terminate();
         cluster.servers[number].add_arguments(&["--data", memory.to_str().unwrap()]);

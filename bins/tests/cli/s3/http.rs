@@ -112,10 +112,10 @@ fn invalid_keys_and_headers_are_client_errors() {
     }
     for query in [
         "encoding-type=other",
-        "prefix=%01",
-        "list-type=2&start-after=%1F",
-        "uploads=&delimiter=%02",
-        "uploads=&upload-id-marker=%03",
+        "prefix=\x01",
+        "list-type=2&start-after=\x1f",
+        "uploads=&delimiter=\x02",
+        "uploads=&upload-id-marker=\x03",
     ] {
         assert_eq!(code_of("GET", &format!("/site?{query}"), &[]), "400 InvalidArgument", "{query}");
     }
