@@ -42,6 +42,11 @@ def upgrade() -> None:
         require(images == {"localhost/cairn:test"}, f"{component} runs {images}")
 
 
+def is_mounted() -> bool:
+    """The node also inherits this machine's mounts of other clusters."""
+    return "cairn://cairn-master" in Path("/proc/mounts").read_text()
+
+
 def upgrade_keeps_a_volume() -> None:
     content = os.urandom(3 << 20)
     with sidecars():
@@ -60,8 +65,9 @@ def upgrade_keeps_a_volume() -> None:
     require(run("cairn", "cat", f"{directory_of('kept')}/open") == "before\nafter\n", "the open file has lost a write")
 
     # Without a pod, the volume is unmounted, so the next pod cannot read from a cache.
+    require(is_mounted(), "the volume's mount is not recognized")
     remove("pod/before")
-    until("the volume is unmounted", lambda: "cairn://" not in Path("/proc/mounts").read_text())
+    until("the volume is unmounted", lambda: not is_mounted())
     data = start_pod("after", "kept", runAsUser=1001, fsGroup=2000)
     require((data / "large").read_bytes() == content, "the large file has changed")
     require(run(*shell("after", "echo after >> /data/notes; cat /data/notes")) == "before\nafter\n", "the small file has changed")
