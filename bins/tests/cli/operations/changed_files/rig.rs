@@ -148,6 +148,22 @@ impl Rig {
         all.filter(|(_, found)| found == kind).map(|(path, _)| path).collect()
     }
 
+    /// Makes changes until files of this kind exist. The master seals a log's chunk that lacks a replica, and
+    /// only the next append opens another.
+    fn await_paths(&mut self, owner: Owner, kind: &str) -> Vec<PathBuf> {
+        let mut polls = 0;
+        eventually(kind, || {
+            polls += 1;
+            if polls % POLLS_PER_CHANGE == 0 {
+                assert!(self.change(PATIENT), "the cluster accepts changes");
+            }
+            if kind.ends_with("(open)") {
+                self.cluster.wait_settled();
+            }
+            Some(self.paths_of(owner, kind)).filter(|paths| !paths.is_empty())
+        })
+    }
+
     fn collect_kinds(&mut self) {
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
@@ -252,7 +268,7 @@ impl Rig {
         }
         assert!(self.change(PATIENT), "the cluster accepts changes");
         let kind = kind.strip_suffix(LARGE).inspect(|kind| self.grow(owner, kind)).unwrap_or(kind);
-        let paths = eventually(kind, || Some(self.paths_of(owner, kind)).filter(|paths| !paths.is_empty()));
+        let paths = self.await_paths(owner, kind);
         let spare = tempfile::tempdir_in(self.cluster.home()).unwrap();
         let spare_of = |what: &str, index: usize| spare.path().join(format!("{what}{index}"));
         if harm == Harm::ReplaceWithOlderCopy {
