@@ -77,13 +77,23 @@ fn is_served(reply: &Reply) -> bool {
 #[test]
 #[ignore = "slow"]
 fn policy_must_allow_every_action_of_a_request_and_deny_none() {
+    // One cluster would need most of a test's time limit on a slow machine.
+    const SHARDS: usize = 4;
+    std::thread::scope(|scope| {
+        for shard in 0..SHARDS {
+            scope.spawn(move || check_policies(requests().iter().skip(shard).step_by(SHARDS)));
+        }
+    });
+}
+
+fn check_policies<'a>(rows: impl Iterator<Item = &'a Row>) {
     let (cluster, gateway, ann) = start_with_sources();
     let [bob, root] = ["bob", "root"].map(|user| Client::new(&gateway, "team", Some(&key(&cluster, user))));
     let allow = |(action, resource, _): &Need| statement("Allow", "bob", action, resource);
     let all_needs: BTreeSet<Need> =
         requests().iter().flat_map(|row| variants(row).into_values().flatten()).collect();
     let everything = statement("Allow", "bob", "s3:*", "*");
-    for row in &requests() {
+    for row in rows {
         for (feature, needs) in variants(row) {
             set_policy(&ann, std::slice::from_ref(&everything));
             let upload = prepare(row, &bob);
