@@ -8,6 +8,7 @@ import errno
 import os
 import re
 import stat
+import struct
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -27,6 +28,7 @@ OnError = str | Callable[[OSError], object]
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EINVAL, errno.ENAMETOOLONG)
 # Any other error, such as a timeout, says nothing about the path and is never omitted.
 UNREADABLE = (*_MISSING, errno.EACCES)
+_OWNING_GROUP = 4  # the tag of that entry of an ACL
 
 
 class _Directory(NamedTuple):
@@ -229,6 +231,19 @@ class ClusterTree(Tree):
 
     def entries(self, directories: list[str]) -> list[list[Info] | OSError]:
         return self.client.entries(directories)
+
+
+def copied_bits(path: PathLike) -> int:
+    """Returns the mode bits that a copy of a local file may have.
+
+    With an ACL, the group bits are its mask, which may grant more than the owning group has.
+    """
+    try:
+        acl = os.getxattr(path, "system.posix_acl_access")
+    except (OSError, AttributeError):  # only Linux has the function
+        return 0o7777
+    entries: dict[int, int] = {tag: bits for tag, bits, _ in struct.iter_unpack("<HHI", acl[4:])}
+    return 0o7707 | entries.get(_OWNING_GROUP, 7) << 3
 
 
 class LocalTree(Tree):

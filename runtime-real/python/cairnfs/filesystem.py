@@ -14,7 +14,7 @@ from fsspec.core import get_compression
 
 from . import _native, _transactions
 from ._targets import copy_lists, move, outermost
-from ._trees import UNREADABLE, ClusterTree, Info, LocalTree, OnError
+from ._trees import UNREADABLE, ClusterTree, Info, LocalTree, OnError, copied_bits
 from ._unclosed import Output, store_postponed
 from ._values import PathLike, Urls, master_of, milliseconds, os_error, path_of, view
 from .feeds import Feeds, Watch
@@ -380,7 +380,7 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         sources, targets = copy_lists(LocalTree(), lpath, self._tree, rpath, recursive, maxdepth)
         if callback is DEFAULT_CALLBACK and not self._intrans and len(set(targets)) == len(targets):
-            self._client.upload(list(zip(targets, sources, strict=True)), _replaces(mode))
+            self._client.upload(list(zip(targets, sources, map(copied_bits, sources), strict=True)), _replaces(mode))
         else:
             super().put(sources, targets, callback=callback, mode=mode)
 
@@ -393,9 +393,9 @@ class CairnFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **kwargs: Any,
     ) -> None:
         if self._intrans:
-            super().put_file(lpath, rpath, callback, mode, _permissions=os.stat(lpath).st_mode)
+            super().put_file(lpath, rpath, callback, mode, _permissions=os.stat(lpath).st_mode & copied_bits(lpath))
         else:
-            self._client.upload([(self._absolute(rpath), os.fspath(lpath))], _replaces(mode))
+            self._client.upload([(self._absolute(rpath), os.fspath(lpath), copied_bits(lpath))], _replaces(mode))
             self._report(callback, lpath)
 
     @staticmethod

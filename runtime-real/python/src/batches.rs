@@ -228,16 +228,17 @@ pub(crate) fn write_files(
     run_all(client, py, MAX_OPERATIONS, jobs)
 }
 
+/// Each file has a target, a source, and the bits of the source's mode to copy.
 pub(crate) fn upload(
     client: &Client,
     py: Python<'_>,
-    files: &[(Path, PathBuf)],
+    files: &[(Path, PathBuf, u32)],
     replace: bool,
 ) -> PyResult<()> {
     let cluster = &client.connect(py)?.1;
-    let real = prepare_all(client, py, files.iter().map(|(path, _)| path))?;
+    let real = prepare_all(client, py, files.iter().map(|(path, ..)| path))?;
     let mut jobs: Vec<Job<'_>> = Vec::new();
-    for ((path, local), real) in files.iter().zip(real) {
+    for ((path, local, bits), real) in files.iter().zip(real) {
         let job = async move {
             let failed = |error| Failure::Local(error, local.clone());
             let mut source = tokio::fs::File::open(local).await.map_err(failed)?;
@@ -245,7 +246,7 @@ pub(crate) fn upload(
             if metadata.is_dir() {
                 return Ok(directory(cluster, real).await?);
             }
-            let mut file = NewFile::create(cluster, real, replace, metadata.mode()).await?;
+            let mut file = NewFile::create(cluster, real, replace, metadata.mode() & bits).await?;
             loop {
                 let mut block = bytes::BytesMut::with_capacity(BLOCK_BYTES);
                 if source.read_buf(&mut block).await.map_err(failed)? == 0 {

@@ -234,7 +234,7 @@ impl Client {
         batches::download(self, py, &files)
     }
 
-    fn upload(&self, py: Python<'_>, files: Vec<(Path, PathBuf)>, replace: bool) -> PyResult<()> {
+    fn upload(&self, py: Python<'_>, files: Vec<(Path, PathBuf, u32)>, replace: bool) -> PyResult<()> {
         batches::upload(self, py, &files, replace)
     }
 

@@ -1,5 +1,8 @@
 """What a file keeps when it is overwritten, and what its readers keep."""
 
+import contextlib
+import os
+import struct
 import tempfile
 
 import pytest
@@ -87,3 +90,15 @@ def test_a_reader_outlasts_the_trash(dev, fs, root):
         dev.cairn("--user", "root", "trash", "empty", root)
         assert exists(info) and file.read() == data
     until(lambda: not exists(info))
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_put_does_not_give_the_mask_of_a_local_acl_to_the_owning_group(fs, root, tmp_path, in_transaction):
+    source = tmp_path / "source"
+    source.write_bytes(b"data")
+    entries = [(1, 6), (2, 6), (4, 0), (0x10, 6), (0x20, 0)]  # only the owner and user 1234 have access
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", tag, bits, 1234) for tag, bits in entries)
+    os.setxattr(source, "system.posix_acl_access", acl)
+    with fs.transaction if in_transaction else contextlib.nullcontext():
+        fs.put(str(source), f"{root}/copy")
+    assert fs.info(f"{root}/copy")["mode"] == 0o600

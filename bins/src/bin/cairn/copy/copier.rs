@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirBuilder, DirEntry, File, Metadata, Permissions};
+use std::fs::{DirBuilder, DirEntry, File, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -19,7 +19,7 @@ use runtime_real::client::{Cluster, Listing};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::claims::Claims;
-use super::local::local_error;
+use super::local::{LocalStatus, local_error};
 use super::location::{Attributes, EntryKind, Location};
 use super::options::Options;
 use super::preserve::{OWNER_BITS, PERMISSION_AND_STICKY_BITS, Preserver, mode_without_acl};
@@ -197,7 +197,8 @@ impl<'a> Copier<'a> {
             EntryKind::Link(target) => {
                 let source = match (&from, status) {
                     (Location::Local(path), _) => {
-                        Attributes::Local(path.symlink_metadata().map_err(|error| local_error(path, &error))?)
+                        let metadata = path.symlink_metadata().map_err(|error| local_error(path, &error))?;
+                        Attributes::Local(LocalStatus::new(metadata, path))
                     }
                     (Location::Remote(_), status) => Attributes::Remote(status.expect(ONE_IS_REMOTE)),
                 };
@@ -239,7 +240,7 @@ impl<'a> Copier<'a> {
                 let io_error = |error| local_error(path, &error);
                 let mut entries: Vec<_> =
                     std::fs::read_dir(path).and_then(Iterator::collect).map_err(io_error)?;
-                let metadata = std::fs::metadata(path).map_err(io_error)?;
+                let metadata = LocalStatus::new(std::fs::metadata(path).map_err(io_error)?, path);
                 if self.is_own_volume(&from).await? {
                     self.skip_with_error(&from, OWN_VOLUME)?;
                     return Ok(Vec::new());
@@ -304,7 +305,7 @@ impl<'a> Copier<'a> {
 
     /// Creates a cluster directory and its parents. An existing one is temporarily made writable by its
     /// owner; for other users, each file reports its own permission error.
-    async fn create_remote_directory(&self, to: &str, local: Metadata) -> Result<Option<FinalAttributes>> {
+    async fn create_remote_directory(&self, to: &str, local: LocalStatus) -> Result<Option<FinalAttributes>> {
         let mode = self.preserver.initial_mode(&local);
         let mut created = self.cluster.mkdir(to, false, mode).await;
         if let Err(ClientError::Master(MasterError::NotFound(_))) = created {

@@ -1,8 +1,9 @@
-//! Local names, the process's umask, and atomic creation of local files for `get`.
+//! Local names and metadata, and atomic creation of local files for `get`.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
+use std::ops::Deref;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,8 +11,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use cairn_common::exit::{Exists, Exit, usage};
 use cairn_common::text::display_path;
+use cairn_core::access::acl::xattr;
 use cairn_core::name;
 use cairn_core::time::UnixNs;
+use rustix::io::Errno;
 use tempfile::TempPath;
 
 /// Converts a path from the escaped form of [`name`].
@@ -22,6 +25,41 @@ pub(super) fn local_path(escaped: &str) -> PathBuf {
 /// Converts a local name or path to the escaped form of [`name`].
 pub(super) fn escaped(local: impl AsRef<OsStr>) -> String {
     name::escape(local.as_ref().as_bytes()).into_owned()
+}
+
+/// The metadata of a local entry, with the mode that a copy may have.
+#[derive(Clone, Debug)]
+pub(super) struct LocalStatus {
+    metadata: Metadata,
+    /// With an ACL the group bits are the mask. Here they are what the owning group has.
+    pub(super) mode_without_acl: u32,
+}
+
+impl LocalStatus {
+    /// Reads the ACL of `path`, whose metadata is given. If the ACL cannot be read, the group gets nothing.
+    pub(super) fn new(metadata: Metadata, path: &Path) -> LocalStatus {
+        let mode = metadata.mode();
+        let mut value = [0; 4096];
+        let group = if metadata.is_symlink() || mode & 0o070 == 0 {
+            7
+        } else {
+            match rustix::fs::getxattr(path, xattr::ACCESS_NAME, &mut value) {
+                Ok(length) => xattr::owning_group(&value[..length]).unwrap_or(7),
+                // An open file may have been deleted since.
+                Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOENT) => 7,
+                Err(_) => 0,
+            }
+        };
+        LocalStatus { metadata, mode_without_acl: mode & (!0o070 | u32::from(group) << 3) }
+    }
+}
+
+impl Deref for LocalStatus {
+    type Target = Metadata;
+
+    fn deref(&self) -> &Metadata {
+        &self.metadata
+    }
 }
 
 /// A temporary file next to its destination, accessible only to its owner. It is deleted on drop.

@@ -1,7 +1,7 @@
 //! The source and target of a copy, each local or in the cluster, and the entries found in them.
 
 use std::collections::BTreeMap;
-use std::fs::{FileType, Metadata};
+use std::fs::FileType;
 use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +17,7 @@ use cairn_core::name::escape_target;
 use cairn_core::time::UnixNs;
 use runtime_real::client::Cluster;
 
-use super::local::{escaped, local_error, local_path, modified};
+use super::local::{LocalStatus, escaped, local_error, local_path, modified};
 use crate::names::show::read_crc;
 use crate::paths::{CLUSTER_PREFIX, base_name, without_slash};
 
@@ -33,7 +33,7 @@ pub(super) enum Location {
 /// The native metadata of an entry.
 #[derive(Clone, Debug)]
 pub(super) enum Attributes {
-    Local(Metadata),
+    Local(LocalStatus),
     Remote(FileStatus),
 }
 
@@ -123,8 +123,8 @@ impl From<FileStatus> for Entry {
     }
 }
 
-impl From<Metadata> for Entry {
-    fn from(metadata: Metadata) -> Entry {
+impl From<LocalStatus> for Entry {
+    fn from(metadata: LocalStatus) -> Entry {
         Entry {
             directory: metadata.is_dir(),
             length: if metadata.is_dir() { 0 } else { metadata.len() },
@@ -206,8 +206,8 @@ impl Location {
     pub(super) async fn stat_top_directory(&self, cluster: &Cluster) -> Result<Entry> {
         let entry: Entry = match self {
             Location::Local(top) => {
-                let result = std::fs::metadata(top).map(Entry::from);
-                result.map_err(|error| local_error(top, &error))?
+                LocalStatus::new(std::fs::metadata(top).map_err(|error| local_error(top, &error))?, top)
+                    .into()
             }
             Location::Remote(top) => cluster.stat(top).await?.into(),
         };
@@ -237,7 +237,8 @@ impl Location {
                         EntryKind::Link(target) => Some(target),
                         _ => None,
                     };
-                    entries.insert(name, Entry { link, ..metadata.into() });
+                    entries
+                        .insert(name, Entry { link, ..LocalStatus::new(metadata, &dir_entry.path()).into() });
                 }
             }
             Location::Remote(directory) => {

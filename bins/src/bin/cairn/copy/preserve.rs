@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT};
 use tokio::sync::OnceCell;
 
 use super::accounts::Accounts;
-use super::local::modified;
+use super::local::{LocalStatus, modified};
 use super::location::Attributes;
 use super::options::Options;
 use crate::modes::umask;
@@ -73,8 +73,8 @@ impl<'a> Preserver<'a> {
     }
 
     /// Returns the final mode in the cluster of a local entry.
-    pub(super) fn mode(&self, local: &Metadata) -> u16 {
-        self.copied_bits(local.mode(), local.is_dir()) as u16
+    pub(super) fn mode(&self, local: &LocalStatus) -> u16 {
+        self.copied_bits(local.mode_without_acl, local.is_dir()) as u16
     }
 
     /// Returns the mode that `sync` gives a copy within the cluster.
@@ -111,7 +111,7 @@ impl<'a> Preserver<'a> {
     /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change,
     /// or its group, which a set-group-ID directory decides. Set-ID bits come last, because a change of group
     /// clears them.
-    pub(super) fn initial_mode(&self, local: &Metadata) -> u16 {
+    pub(super) fn initial_mode(&self, local: &LocalStatus) -> u16 {
         let mode = u32::from(self.mode(local));
         let ignores_group = mode & SET_GROUP_ID == 0 && mode >> 3 & 7 == mode & 7;
         let is_owner_final = self.accounts.as_ref().is_none_or(|accounts| {
@@ -123,7 +123,7 @@ impl<'a> Preserver<'a> {
     }
 
     /// Returns whether an entry needs attributes set after its creation.
-    pub(super) fn needs_final_attributes(&self, local: &Metadata) -> bool {
+    pub(super) fn needs_final_attributes(&self, local: &LocalStatus) -> bool {
         self.times || self.initial_mode(local) != self.mode(local)
     }
 
@@ -134,7 +134,7 @@ impl<'a> Preserver<'a> {
     }
 
     /// Sets the attributes that a stored entry could not be created with, and returns its new status.
-    pub(super) async fn finish(&self, mut stored: FileStatus, local: &Metadata) -> Result<FileStatus> {
+    pub(super) async fn finish(&self, mut stored: FileStatus, local: &LocalStatus) -> Result<FileStatus> {
         let mut mode = match (u32::from(self.mode(local)), u32::from(stored.mode)) {
             (source, current) if self.exact_modes => self.with_inherited(source, current, stored.directory),
             // The entry was created with its mode, and a default ACL may have narrowed it.

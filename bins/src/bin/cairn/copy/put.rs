@@ -15,7 +15,7 @@ use runtime_real::client::{Cluster, FileWriter};
 
 use super::claims::Claims;
 use super::copier::Copier;
-use super::local::{local_error, local_path};
+use super::local::{LocalStatus, local_error, local_path};
 use super::location::Location;
 use super::options::Options;
 use super::progress::FileProgress;
@@ -115,7 +115,7 @@ async fn upload_operand(
         copier.progress.add_expected(metadata.len());
         let _permits = copier.permits.acquire_many(permits_for(metadata.len())).await?;
         let (source, metadata) = copier.unless_interrupted(Source::open_operand(local)).await?;
-        return copier.upload_with_attributes(source, &metadata, local, &to.display()).await;
+        return copier.upload_with_attributes(source, metadata, local, &to.display()).await;
     }
     if !args.recursive {
         return Err(usage(format!("{}: is a directory (use -r)", display_path(local))));
@@ -131,17 +131,18 @@ impl Copier<'_> {
         let length = std::fs::symlink_metadata(from).map_err(|error| local_error(from, &error))?.len();
         let _permits = self.permits.acquire_many(permits_for(length)).await?;
         let (source, metadata) = Source::open_in_tree(from).await?;
-        self.upload_with_attributes(source, &metadata, from, to).await
+        self.upload_with_attributes(source, metadata, from, to).await
     }
 
     /// Uploads an open source with its attributes, and reports the result.
     async fn upload_with_attributes(
         &self,
         source: Source,
-        metadata: &Metadata,
+        metadata: Metadata,
         from: &Path,
         to: &str,
     ) -> Result<()> {
+        let metadata = &LocalStatus::new(metadata, from);
         let mut stored = self
             .upload_stream(source, &display_path(from), to, self.preserver.initial_mode(metadata))
             .await?;

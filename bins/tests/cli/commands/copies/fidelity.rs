@@ -212,6 +212,24 @@ fn acls_are_copied_only_with_preservation() {
 }
 
 #[test]
+fn the_mask_of_a_local_acl_is_not_given_to_the_owning_group() {
+    let dev = Dev::start();
+    dev.write_local("tree/file", b"data");
+    // The owner and user 1234 have all permissions, and the owning group may only read.
+    let entries = [(1, 7), (2, 7), (4, 4), (0x10, 7), (0x20, 0)];
+    let entries = entries.map(|(tag, bits)| [[tag, 0, bits, 0], 1234u32.to_le_bytes()].concat());
+    let acl = [vec![2, 0, 0, 0], entries.concat()].concat();
+    for path in ["tree", "tree/file"] {
+        let flags = rustix::fs::XattrFlags::empty();
+        rustix::fs::setxattr(dev.home().join(path), "system.posix_acl_access", &acl, flags).unwrap();
+    }
+    run_all(&dev, &["put tree/file /file", "put -r --preserve tree /tree", "sync tree cairn:/synced"]);
+    for path in ["/file", "/tree", "/tree/file", "/synced", "/synced/file"] {
+        assert_eq!(stat(&dev, path).mode, 0o740, "{path}");
+    }
+}
+
+#[test]
 fn archive_keeps_hard_links_between_its_sources() {
     let dev = Dev::start();
     dev.put("/first", b"data");

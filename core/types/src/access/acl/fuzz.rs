@@ -28,8 +28,10 @@ pub fn acl_text(input: &[u8]) {
 /// Fuzzes the decoder of extended attributes. An accepted value is valid and survives encoding.
 pub fn acl_xattr(input: &[u8]) {
     let decode = |bytes: &[u8]| xattr::decode(bytes, |_, id| Some(id.to_string()));
+    let owning_group = xattr::owning_group(input);
     if let Ok(Some(acl)) = decode(input) {
         assert_eq!(acl.validate(), Ok(()));
+        assert_eq!(owning_group, Some(acl.owning_group()));
         let bytes = xattr::encode(&acl, |_, name| name.parse().ok());
         assert_eq!(bytes.len(), input.len());
         assert_eq!(decode(&bytes), Ok(Some(acl)));

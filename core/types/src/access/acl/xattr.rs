@@ -116,6 +116,12 @@ pub fn decode(
     Ok(Some(acl))
 }
 
+/// Returns the permissions of the owning group's entry. Unlike [`decode`], it accepts an ACL of any size.
+pub fn owning_group(bytes: &[u8]) -> Option<u8> {
+    let entries = bytes.strip_prefix(&VERSION.to_le_bytes())?.as_chunks::<ENTRY_BYTES>().0;
+    entries.iter().find(|entry| entry.starts_with(&OWNING_GROUP.to_le_bytes())).map(|entry| entry[2] & 7)
+}
+
 /// Copies into `new` the entries of `old` that [`encode`] hides, so that `setfacl -m` on one host does not
 /// drop the users that only other hosts know. An ACL without a mask, as `setfacl -b` writes it, drops them
 /// too.
