@@ -28,7 +28,9 @@ OnError = str | Callable[[OSError], object]
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EINVAL, errno.ENAMETOOLONG)
 # Any other error, such as a timeout, says nothing about the path and is never omitted.
 UNREADABLE = (*_MISSING, errno.EACCES)
-_OWNING_GROUP = 4  # the tag of that entry of an ACL
+# By the tag of an ACL's entry, the classes of the mode that its subject can belong to if there is no ACL.
+_CLASSES = {0x02: 0o077, 0x04: 0o070, 0x08: 0o007}
+_MASK = 0x10
 
 
 class _Directory(NamedTuple):
@@ -234,16 +236,17 @@ class ClusterTree(Tree):
 
 
 def copied_bits(path: PathLike) -> int:
-    """Returns the mode bits that a copy of a local file may have.
-
-    With an ACL, the group bits are its mask, which may grant more than the owning group has.
-    """
+    """Returns the mode bits that a copy of a local file may have, so that nobody gains what its ACL denies."""
     try:
         acl = os.getxattr(path, "system.posix_acl_access")
     except (OSError, AttributeError):  # only Linux has the function
         return 0o7777
-    entries: dict[int, int] = {tag: bits for tag, bits, _ in struct.iter_unpack("<HHI", acl[4:])}
-    return 0o7707 | entries.get(_OWNING_GROUP, 7) << 3
+    entries: list[tuple[int, int, int]] = list(struct.iter_unpack("<HHI", acl[4:]))
+    mask = next((bits for tag, bits, _ in entries if tag == _MASK), 7)
+    denied = 0
+    for tag, bits, _ in entries if mask else ():  # Linux ignores an ACL whose mask is empty
+        denied |= _CLASSES.get(tag, 0) & ~((bits & mask) * 0o011)
+    return 0o7777 & ~denied
 
 
 class LocalTree(Tree):

@@ -64,7 +64,7 @@ async fn overwrite<T, F: Future<Output = Result<T>>>(
     let xattrs = readable_xattrs(cluster, &old).await?;
     // The group's bits must wait for the right group and ACL. Setting an extended attribute needs write
     // permission.
-    let mode = old.mode & 0o707 | 0o200;
+    let mode = old.permissions().mode_without_acl() & 0o707 | 0o200;
     Ok((create(path, mode).await?, Replaced(Some((cluster.clone(), old, xattrs)))))
 }
 
@@ -101,7 +101,8 @@ pub(crate) async fn check_writable(cluster: &Cluster, path: &str) -> Result<()> 
 
 pub(crate) async fn copy(cluster: &Cluster, source: &FileStatus, to: String) -> Result<()> {
     let concat = |to, mode| cluster.concat([source.path.clone()], to, true, mode);
-    let (new, replaced) = overwrite(cluster, to, source.mode & 0o777, concat).await?;
+    let (new, replaced) =
+        overwrite(cluster, to, source.permissions().mode_without_acl() & 0o777, concat).await?;
     replaced.pass_on(new).await
 }
 

@@ -102,3 +102,10 @@ def test_put_does_not_give_the_mask_of_a_local_acl_to_the_owning_group(fs, root,
     with fs.transaction if in_transaction else contextlib.nullcontext():
         fs.put(str(source), f"{root}/copy")
     assert fs.info(f"{root}/copy")["mode"] == 0o600
+
+
+def test_a_user_whom_an_acl_denies_cannot_read_a_copy(dev, fs, root):
+    fs.pipe(f"{root}/source", b"data")
+    dev.cairn("--user", "root", "setfacl", "-m", "u:eve:-", f"{root}/source")
+    fs.copy(f"{root}/source", f"{root}/copy")
+    assert fs.info(f"{root}/copy")["mode"] == 0o600

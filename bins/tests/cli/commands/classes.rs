@@ -46,7 +46,9 @@ fn class_raises_and_lowers_the_replica_count() {
     assert!(replicas(&cluster, "/d/f").iter().all(|chunk| chunk.len() == 2));
     until("the other file has three replicas", || is_on(&cluster, "/other", "hdd", 3));
     cluster.assert_has("/d/f", &bytes);
-    cluster.cairn_with(&["put", "--replication", "4", "-", "/d/new"], &bytes).ok();
+    let stored = cluster.cairn_with(&["put", "--replication", "4", "-", "/d/new"], &bytes);
+    assert!(stored.err.contains("overrides --replication 4, and keeps 2"), "{}", stored.err);
+    stored.ok();
     assert!(
         replicas(&cluster, "/d/new").iter().all(|chunk| chunk.len() <= 2),
         "the class overrides --replication"

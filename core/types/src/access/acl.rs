@@ -184,6 +184,23 @@ fn class_bits(mode: u16, shift: u32) -> u8 {
     (mode >> shift & 7) as u8
 }
 
+/// Narrows the mode of a node with an ACL to what it may be without one. The group bits are the mask, which may
+/// grant more than the `owning_group` has. Whoever has a `named` entry will count among the others, and a
+/// named user may be in the group.
+fn limit_mode(mode: u16, owning_group: u8, named: impl Iterator<Item = (Qualifier, u8)>) -> u16 {
+    let mask = class_bits(mode, 3);
+    let mut group = mask & owning_group;
+    let mut other = class_bits(mode, 0);
+    // Linux ignores an ACL whose mask is empty.
+    for (qualifier, bits) in named.filter(|_| mask != 0) {
+        other &= bits & mask;
+        if qualifier == Qualifier::User {
+            group &= bits;
+        }
+    }
+    mode & !0o077 | u16::from(group) << 3 | u16::from(other)
+}
+
 /// The attributes of a node that decide access to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Permissions<'a> {
@@ -227,6 +244,12 @@ impl Permissions<'_> {
     /// Returns the three permission bits that the owning group effectively has.
     pub fn owning_group_bits(&self) -> u16 {
         self.mode >> 3 & self.acl.map_or(7, |acl| u16::from(acl.group)) & 7
+    }
+
+    /// Returns the mode for a copy that does not get the ACL, and must give nobody more rights.
+    pub fn mode_without_acl(&self) -> u16 {
+        let Some(acl) = self.acl else { return self.mode };
+        limit_mode(self.mode, acl.group, acl.named().map(|(qualifier, _, bits)| (qualifier, bits)))
     }
 
     /// Returns the mode that results when `user` sets `mode` with `chmod` or through the access ACL. A user

@@ -171,9 +171,8 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
             metadata.checksum = file_reader.compute_checksum(&status.path, algorithm).await?;
             metadata.length = status.length;
         }
-        // By default, the copy gets the source's mode, so that it is no more widely readable. With an ACL,
-        // the group bits are the mask, which may exceed what the group may do.
-        let source_mode = status.mode & 0o707 | status.permissions().owning_group_bits() << 3;
+        // By default, the copy gets the source's mode, so that it is no more widely readable.
+        let source_mode = status.permissions().mode_without_acl() & 0o777;
         let mode = requested_mode.map_or(NewMode::Copied(source_mode), NewMode::Requested);
         let to_s3_error = |error| s3_error_for(error, &to.bucket);
         let copied = if to.is_directory {

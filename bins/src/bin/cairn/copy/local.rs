@@ -31,26 +31,25 @@ pub(super) fn escaped(local: impl AsRef<OsStr>) -> String {
 #[derive(Clone, Debug)]
 pub(super) struct LocalStatus {
     metadata: Metadata,
-    /// With an ACL the group bits are the mask. Here they are what the owning group has.
     pub(super) mode_without_acl: u32,
 }
 
 impl LocalStatus {
-    /// Reads the ACL of `path`, whose metadata is given. If the ACL cannot be read, the group gets nothing.
+    /// Reads the ACL of `path`, whose metadata is given. If the ACL cannot be read, the copy is private.
     pub(super) fn new(metadata: Metadata, path: &Path) -> LocalStatus {
-        let mode = metadata.mode();
+        let mode = metadata.mode() as u16;
         let mut value = [0; 4096];
-        let group = if metadata.is_symlink() || mode & 0o070 == 0 {
-            7
+        let mode = if metadata.is_symlink() || mode & 0o070 == 0 {
+            mode
         } else {
             match rustix::fs::getxattr(path, xattr::ACCESS_NAME, &mut value) {
-                Ok(length) => xattr::owning_group(&value[..length]).unwrap_or(7),
+                Ok(length) => xattr::mode_without_acl(mode, &value[..length]),
                 // An open file may have been deleted since.
-                Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOENT) => 7,
-                Err(_) => 0,
+                Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::NOENT) => mode,
+                Err(_) => mode & !0o077,
             }
         };
-        LocalStatus { metadata, mode_without_acl: mode & (!0o070 | u32::from(group) << 3) }
+        LocalStatus { metadata, mode_without_acl: mode.into() }
     }
 }
 

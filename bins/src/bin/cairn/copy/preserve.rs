@@ -286,10 +286,8 @@ fn times_of(status: &FileStatus) -> Timestamps {
     }
 }
 
-/// Returns the mode for a copy that does not get the ACL. With an ACL the group bits are the mask, which may
-/// grant more than the owning group has.
 pub(super) fn mode_without_acl(status: &FileStatus) -> u16 {
-    status.mode & !0o070 | status.permissions().owning_group_bits() << 3
+    status.permissions().mode_without_acl()
 }
 
 /// Changes the owner and group of `file`, and returns whether both now match. If the owner cannot be changed,

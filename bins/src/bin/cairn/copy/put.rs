@@ -241,6 +241,13 @@ impl Copier<'_> {
                 status.path
             ))?;
         }
+        if let Some(given) = self.options.storage.replication.filter(|given| usize::from(*given) > requested)
+            && status.length > 0
+            && !self.has_warned_of_replicas.replace(true)
+        {
+            let text = format!("its storage class overrides --replication {given}, and keeps {requested}");
+            self.out.notice(&format!("{}: {text}", status.path))?;
+        }
         let mut value = status_json(status);
         value["replicas_lacking"] = missing_replicas.into();
         self.out.print_json(&value)

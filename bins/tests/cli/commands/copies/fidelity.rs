@@ -212,6 +212,18 @@ fn acls_are_copied_only_with_preservation() {
 }
 
 #[test]
+fn a_user_whom_an_acl_denies_cannot_read_a_copy() {
+    let dev = Dev::start();
+    dev.put("/file", b"data");
+    run_all(
+        &dev,
+        &["setfacl --set u::rw,u:eve:-,g::r,m::r,o::r /file", "cp /file /copy", "get /file fetched"],
+    );
+    assert_eq!(stat(&dev, "/copy").mode, 0o600);
+    assert_eq!(fs::metadata(dev.home().join("fetched")).unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
 fn the_mask_of_a_local_acl_is_not_given_to_the_owning_group() {
     let dev = Dev::start();
     dev.write_local("tree/file", b"data");

@@ -28,10 +28,17 @@ pub fn acl_text(input: &[u8]) {
 /// Fuzzes the decoder of extended attributes. An accepted value is valid and survives encoding.
 pub fn acl_xattr(input: &[u8]) {
     let decode = |bytes: &[u8]| xattr::decode(bytes, |_, id| Some(id.to_string()));
-    let owning_group = xattr::owning_group(input);
+    assert_eq!(xattr::mode_without_acl(0o4700, input), 0o4700);
     if let Ok(Some(acl)) = decode(input) {
         assert_eq!(acl.validate(), Ok(()));
-        assert_eq!(owning_group, Some(acl.owning_group()));
+        let node = super::Permissions {
+            owner: "",
+            group: "",
+            mode: acl.mode,
+            directory: false,
+            acl: acl.extended.as_ref(),
+        };
+        assert_eq!(xattr::mode_without_acl(acl.mode, input), node.mode_without_acl());
         let bytes = xattr::encode(&acl, |_, name| name.parse().ok());
         assert_eq!(bytes.len(), input.len());
         assert_eq!(decode(&bytes), Ok(Some(acl)));

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::{Acl, AclError, ExtendedAcl, MAX_NAMED_ENTRIES, Qualifier, class_bits};
+use super::{Acl, AclError, ExtendedAcl, MAX_NAMED_ENTRIES, Qualifier, class_bits, limit_mode};
 
 /// The name of the attribute that holds the access ACL.
 pub const ACCESS_NAME: &str = "system.posix_acl_access";
@@ -116,10 +116,18 @@ pub fn decode(
     Ok(Some(acl))
 }
 
-/// Returns the permissions of the owning group's entry. Unlike [`decode`], it accepts an ACL of any size.
-pub fn owning_group(bytes: &[u8]) -> Option<u8> {
-    let entries = bytes.strip_prefix(&VERSION.to_le_bytes())?.as_chunks::<ENTRY_BYTES>().0;
-    entries.iter().find(|entry| entry.starts_with(&OWNING_GROUP.to_le_bytes())).map(|entry| entry[2] & 7)
+/// Like [`super::Permissions::mode_without_acl`], for a node with `mode` and this attribute. Unlike [`decode`],
+/// it accepts an ACL of any size.
+pub fn mode_without_acl(mode: u16, bytes: &[u8]) -> u16 {
+    let entries = bytes.get(size_of_val(&VERSION)..).unwrap_or_default().as_chunks::<ENTRY_BYTES>().0;
+    let entries = entries.iter().map(|entry| (u16::from_le_bytes([entry[0], entry[1]]), entry[2]));
+    let owning_group = entries.clone().find(|(tag, _)| *tag == OWNING_GROUP).map_or(7, |(_, bits)| bits);
+    let named = entries.filter_map(|(tag, bits)| match tag {
+        USER => Some((Qualifier::User, bits)),
+        GROUP => Some((Qualifier::Group, bits)),
+        _ => None,
+    });
+    limit_mode(mode, owning_group, named)
 }
 
 /// Copies into `new` the entries of `old` that [`encode`] hides, so that `setfacl -m` on one host does not
