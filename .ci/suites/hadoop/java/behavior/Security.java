@@ -50,6 +50,14 @@ public record Security(String master) {
     requireThrows(AccessControlException.class, "writing as eve", () -> eve.create(new Path(SHARED, "eve")));
     require(root.open(SECRET).read() < 0, "proxy users have changed the user of their client");
 
+    String[] limits = {"hadoop.proxyuser.hive.users=eve", "hadoop.proxyuser.hive.groups=analysts"};
+    connect(rootIdentity, proxy("eve", service, "other"), limits).close();
+    connect(rootIdentity, proxy("bob", service, "analysts"), limits).close();
+    connect(rootIdentity, proxy("root", service, "root"), "hadoop.proxyuser.hive.users=*").close();
+    connect(rootIdentity, proxy("root", service, "root"), "hadoop.proxyuser.oozie.users=eve").close();
+    requireThrows(AccessControlException.class, "a proxy beyond the service's limits",
+        () -> connect(rootIdentity, proxy("root", service, "root"), limits));
+
     requireThrows(AccessControlException.class, "a proxy without root's key",
         () -> connect(annIdentity, proxy("root", service, "root")).open(SECRET));
     requireThrows(AccessControlException.class, "a client without an identity", () -> connect("none", service).exists(SHARED));
@@ -59,9 +67,14 @@ public record Security(String master) {
     return UserGroupInformation.createProxyUserForTesting(user, service, new String[] {group});
   }
 
-  private FileSystem connect(String identity, UserGroupInformation user) throws IOException, InterruptedException {
+  private FileSystem connect(String identity, UserGroupInformation user, String... settings)
+      throws IOException, InterruptedException {
     Configuration conf = Checks.configuration(master);
     conf.set("fs.cairn.identity", identity);
+    for (String setting : settings) {
+      String[] keyAndValue = setting.split("=");
+      conf.set(keyAndValue[0], keyAndValue[1]);
+    }
     return user.doAs((PrivilegedExceptionAction<FileSystem>) () -> FileSystem.newInstance(URI.create("cairn:///"), conf));
   }
 

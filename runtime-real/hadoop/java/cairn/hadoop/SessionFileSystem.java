@@ -34,8 +34,10 @@ public abstract class SessionFileSystem extends FileSystem {
     setConf(conf);
     urls = new Urls(name, getDefaultUri(conf));
     settings = new Settings(conf, urls.master());
+    UserGroupInformation user = UserGroupInformation.getCurrentUser();
+    ProxyLimits.check(conf, user);
     try {
-      session = Session.open(settings, UserGroupInformation.getCurrentUser());
+      session = Session.open(settings, user);
     } catch (Failure failure) {
       throw failure.onStream(new Path(urls.root));
     }
