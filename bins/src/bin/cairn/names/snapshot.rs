@@ -38,7 +38,8 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
         SnapshotCommand::Delete { path, names, dry_run: true } => {
             let bytes = cluster.weigh_snapshots(&path, &names).await?;
             let text = format!(
-                "{} would be freed, counting all replicas. Nothing was deleted.",
+                "{} would be freed if fully replicated; erasure-coded data frees less and later. \
+                 Nothing was deleted.",
                 output::size(bytes)
             );
             out.print_result(
@@ -149,7 +150,11 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     let mut text = if snapshots.is_empty() {
         "There are no snapshots.".to_owned()
     } else {
-        output::table(&["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES"], rows.collect(), &[4])
+        output::table(
+            &["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES IF REPLICATED"],
+            rows.collect(),
+            &[4],
+        )
     };
     for scheduled in &schedules {
         let Schedule { hourly, daily, weekly } = scheduled.schedule;

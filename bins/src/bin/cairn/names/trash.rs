@@ -49,7 +49,11 @@ async fn empty(cluster: &Cluster, out: Output, arguments: &[String]) -> Result<(
     if let Some((selector, _)) = selectors.iter().find(|(_, has_matched)| !has_matched) {
         return Err(usage(format!("{selector}: nothing in the trash; `cairn trash` lists its contents")));
     }
-    let text = format!("permanently deleted {count} trash entries, {} on disk", output::size(bytes));
+    let text = format!(
+        "permanently deleted {count} trash entries, {} if fully replicated; \
+         shared data frees less, and erasure-coded data frees less and later",
+        output::size(bytes)
+    );
     out.print_result(&text, &json!({ "entries": count, "bytes": bytes }))
 }
 
@@ -117,7 +121,7 @@ pub(super) async fn list_trash(cluster: &Cluster, out: Output) -> Result<()> {
     if rows.is_empty() {
         return out.print_text("The trash is empty.");
     }
-    let header = ["NUMBER", "DELETED", "EXPIRES", "ON DISK", "BY", "PATH"];
+    let header = ["NUMBER", "DELETED", "EXPIRES", "IF REPLICATED", "BY", "PATH"];
     out.print_result(&output::table(&header, rows, &[0, 3]), &Value::Null)
 }
 

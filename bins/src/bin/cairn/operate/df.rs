@@ -71,10 +71,11 @@ async fn cluster_space(cluster: &Cluster, units: &Units) -> Result<(String, serd
     let Space { total, free, quarantine, compressed, other_or_reserved, .. } = Space::of(&status);
     // Entries that are being purged have an expiry time of 0.
     let until = status.trash_until.filter(|at| status.trash > 0 && at.0 > 0);
-    let until = until.map_or_else(String::new, |until| {
-        format!("until {}; `cairn trash empty` frees it now", output::time(until))
-    });
     let cold = status.cold.clone().unwrap_or_default();
+    let exception = if cold.coded_bytes > 0 { ", unless it is erasure-coded" } else { "" };
+    let until = until.map_or_else(String::new, |until| {
+        format!("until {}; `cairn trash empty` frees it now{exception}", output::time(until))
+    });
     let history = cluster.history_usage("/").await?.replicated_bytes;
     let rows = [
         ("files", status.file_bytes, String::new()),
@@ -148,7 +149,7 @@ async fn snapshot_space_note(cluster: &Cluster, status: &ClusterStatus) -> Resul
     Ok(match largest.filter(|snapshot| snapshot.frees > 0) {
         None => "used only by snapshots".to_owned(),
         Some(largest) => format!(
-            "used only by snapshots; deleting {} of {} would free the most: {}",
+            "used only by snapshots; deleting {} of {} would free the most: {} if replicated",
             escaped(&largest.name),
             escaped(&largest.path),
             output::size(largest.frees)
