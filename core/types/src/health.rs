@@ -71,7 +71,7 @@ impl Health {
             Health::AtRisk => "at-risk",
             Health::Silent => "silent",
             Health::MasterDegraded => "master-away",
-            // Scripts wait for "replicated", and in these states there is nothing more to wait for.
+            // Scripts wait for "replicated", and in these states no repair is outstanding.
             Health::InMemory
             | Health::KeyLost
             | Health::DiskOut
@@ -87,10 +87,26 @@ pub fn health(status: &ClusterStatus) -> Health {
     classify(status, status.quorum)
 }
 
-/// Returns whether every chunk is known to be fully replicated, all masters are available, and no chunkserver
-/// is about to be declared dead. New files need not be possible.
+/// Returns whether every chunk is known to be fully replicated, all masters are available, no chunkserver is
+/// about to be declared dead, and no key is lost. Operators then reboot the next machine. New files need not be
+/// possible, and a cluster in memory is the operator's choice.
 pub fn is_settled(status: &ClusterStatus) -> bool {
+    // `DiskOut` and `InMemory` can hide the last two conditions.
     classify(status, 0).word() == Health::Replicated.word()
+        && !has_degraded_master(status)
+        && !depends_on_lost_key(status)
+}
+
+/// Returns whether a directory that the cluster relies on would stay locked after a reboot. A volume that is
+/// already locked does not count, because its replicas are repaired like those of a failed disk.
+pub fn depends_on_lost_key(status: &ClusterStatus) -> bool {
+    with_lost_keys(status).any(|directory| {
+        directory.volume.is_none() || directory.encryption.is_some_and(|state| !state.locked)
+    })
+}
+
+fn has_degraded_master(status: &ClusterStatus) -> bool {
+    masters_away(status).chain(masters_full(status)).chain(masters_hung(status)).next().is_some()
 }
 
 /// Returns whether no data is known or suspected to depend on a dead chunkserver. A disconnected or
@@ -136,7 +152,7 @@ fn classify(status: &ClusterStatus, quorum: u8) -> Health {
         Health::Silent
     } else if is_in_memory(status) {
         Health::InMemory
-    } else if masters_away(status).chain(masters_full(status)).chain(masters_hung(status)).next().is_some() {
+    } else if has_degraded_master(status) {
         Health::MasterDegraded
     } else if disks_out(status).next().is_some() {
         Health::DiskOut

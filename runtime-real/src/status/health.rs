@@ -368,6 +368,41 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_lost_key_or_master_is_not_settled_whatever_the_headline() {
+        use cairn_core::health::is_settled;
+        use cairn_core::message::Encryption;
+
+        let good = server(true, true, true).volumes[0];
+        let lost = |locked| Some(Encryption { key_lost: true, locked, ..Encryption::default() });
+        let keyless = VolumeStatus { encryption: lost(false), ..good };
+        let locked =
+            VolumeStatus { encryption: lost(true), condition: Some(VolumeCondition::Locked), ..good };
+        let in_memory = VolumeStatus { medium: Some(Medium::Ram), ..good };
+        let with = |volumes| cluster(vec![ServerStatus { volumes, ..server(true, true, true) }]);
+        let verdict = |status: &ClusterStatus| (health(status), is_settled(status));
+        assert_eq!(verdict(&with(vec![keyless])), (Health::KeyLost, false));
+        assert_eq!(verdict(&with(vec![keyless, locked])), (Health::DiskOut, false));
+        assert_eq!(verdict(&with(vec![good, locked])), (Health::DiskOut, true));
+
+        let mut status = with(vec![in_memory]);
+        assert_eq!(verdict(&status), (Health::InMemory, true));
+        for (live, encryption) in [(true, lost(false)), (false, None)] {
+            status.masters = vec![MasterStatus {
+                address: Address::new("m:1"),
+                leads: false,
+                votes: true,
+                live,
+                log_index: 0,
+                full: false,
+                hung: false,
+                feature_level: None,
+                encryption,
+            }];
+            assert_eq!(verdict(&status), (Health::InMemory, false));
+        }
+    }
+
+    #[test]
     fn dead_server_is_dispensable_only_while_nothing_may_depend_on_it() {
         let at_risk = |status: &mut ClusterStatus| {
             status.cold.get_or_insert_default().risk = Some(Default::default());

@@ -38,6 +38,18 @@ fn a_killed_chunkserver_is_shown_at_once() {
 }
 
 #[test]
+fn status_wait_does_not_trust_heartbeats_from_before_a_fault() {
+    let cluster = Daemons::start(3);
+    // As after a power cut, the connection stays open.
+    cluster.servers[1].signal(Signal::SIGSTOP);
+    let status = cluster.json(&["status", "--wait", "--timeout", "60"]);
+    cluster.servers[1].signal(Signal::SIGCONT);
+    let mut listed = status["servers"].as_array().unwrap().iter();
+    let stopped = listed.find(|server| server["address"] == cluster.servers[1].address()).unwrap();
+    assert_eq!(stopped["live"], false, "{status}");
+}
+
+#[test]
 fn an_upload_survives_the_loss_of_a_chunkserver_and_the_cluster_repairs_itself() {
     let mut cluster = Daemons::start(4);
     let bytes = random_bytes(7, 24 * 1024 * 1024);

@@ -9,7 +9,7 @@ use super::s3::{LifecycleArgs, PublicArgs, S3KeyCommand, VersioningArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Wait until all chunks are fully replicated and no chunkserver is silent, for at most `--timeout`.
+    /// Wait until all chunks are fully replicated and no daemon or key is missing, for at most `--timeout`.
     #[arg(long)]
     pub(crate) wait: bool,
 }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use cairn_common::exit::Exit;
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
-use cairn_core::health::{are_dead_servers_dispensable, directories, is_settled};
+use cairn_core::health::{are_dead_servers_dispensable, depends_on_lost_key, directories, is_settled};
 use cairn_core::message::{ClusterStatus, Medium, ServerStatus};
 use runtime_real::client::{Backlog, Chore, Cluster, MasterReply, MasterRequest};
 use runtime_real::status::{
@@ -25,8 +25,9 @@ pub(crate) async fn status(
     args: StatusArgs,
     timeout: Option<Duration>,
 ) -> Result<()> {
-    let is_done = |status: &ClusterStatus| Ok(!args.wait || is_settled(status));
-    let (mut status, is_in_time) = wait_until(cluster, timeout, is_done).await?;
+    let mut heartbeats = Heartbeats::default();
+    let is_done = |status: &ClusterStatus| Ok(!args.wait || heartbeats.observe(status) && is_settled(status));
+    let (mut status, _) = wait_until(cluster, timeout, is_done).await?;
     // Masters of 0.2.0 report the level only on request, and earlier ones not at all.
     if status.feature_level.is_none()
         && let Ok(MasterReply::FeatureLevel { level }) = cluster.master(MasterRequest::FeatureLevel).await
@@ -34,11 +35,43 @@ pub(crate) async fn status(
         status.feature_level = Some(level);
     }
     out.print_result(&status_text(&status), &cluster_json(&status))?;
-    if !is_in_time {
-        let text = format!("not fully replicated after {} s", timeout.unwrap_or_default().as_secs());
+    // A timeout that is too short for the heartbeats does not make a healthy cluster fail.
+    if args.wait && !is_settled(&status) {
+        let problem = if depends_on_lost_key(&status) {
+            "do not reboot: a key is still lost"
+        } else {
+            "not fully replicated"
+        };
+        let text = format!("{problem} after {} s", timeout.unwrap_or_default().as_secs());
         return Err(Exit::Unavailable.because(text));
     }
     Ok(())
+}
+
+/// Counts rounds in which every live chunkserver sends a heartbeat, so that `--wait` does not accept a status
+/// that is older than a fault.
+#[derive(Default)]
+struct Heartbeats {
+    rounds: u8,
+    /// The master's uptime at the start of the current round.
+    round_start_ms: Option<u64>,
+}
+
+impl Heartbeats {
+    /// A chunkserver checks its disks when it sends a heartbeat, and has reported the result by the next one.
+    const ROUNDS: u8 = 2;
+
+    /// Returns whether enough rounds have passed since the first call.
+    fn observe(&mut self, status: &ClusterStatus) -> bool {
+        let now_ms = status.uptime_ms;
+        // The uptime goes back if the master has restarted or another one leads.
+        let start_ms = self.round_start_ms.map_or(now_ms, |start_ms| start_ms.min(now_ms));
+        let is_heard = |server: &ServerStatus| !server.live || server.last_heartbeat_ms < now_ms - start_ms;
+        let is_complete = status.servers.iter().all(is_heard);
+        self.rounds = self.rounds.saturating_add(is_complete.into());
+        self.round_start_ms = Some(if is_complete { now_ms } else { start_ms });
+        self.rounds >= Self::ROUNDS
+    }
 }
 
 fn status_text(status: &ClusterStatus) -> String {
