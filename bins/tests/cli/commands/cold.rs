@@ -75,7 +75,9 @@ fn cold_files_use_half_the_space_survive_two_failures_and_free_it_when_deleted()
     });
 
     cluster.cairn(&["rm", "/d/gone"]).ok();
-    assert_contains(&cluster.cairn(&["trash", "empty"]).ok(), "erasure-coded data frees less and later");
+    let emptied = cluster.cairn(&["trash", "empty"]);
+    assert_contains(&emptied.err, "erasure-coded data frees less and later");
+    emptied.ok();
     until("the deleted file's space is freed", || stored_mib(&cluster, 0..7) == 6);
     cluster.cairn(&["class", "set", "standard", "--wait", "--timeout", "90", "/d"]).ok();
     assert!(chunks(&cluster, "/d/kept").iter().all(|chunk| chunk["replicas"].as_array().unwrap().len() == 3));

@@ -11,6 +11,7 @@ use runtime_real::client::{Cluster, Difference, DifferenceKind, Schedule};
 use serde_json::json;
 
 use super::scratch_class::ScratchPaths;
+use super::trash::note_erasure_coding;
 use crate::args::SnapshotCommand;
 use crate::paths::{join, without_slash};
 use crate::tally::for_each_operand;
@@ -38,14 +39,14 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
         SnapshotCommand::Delete { path, names, dry_run: true } => {
             let bytes = cluster.weigh_snapshots(&path, &names).await?;
             let text = format!(
-                "{} would be freed if fully replicated; erasure-coded data frees less and later. \
-                 Nothing was deleted.",
+                "{} would be freed, counting all replicas. Nothing was deleted.",
                 output::size(bytes)
             );
             out.print_result(
                 &text,
                 &json!({ "path": path, "names": names, "frees_bytes": bytes, "dry_run": true }),
-            )
+            )?;
+            note_erasure_coding(cluster, out).await
         }
         SnapshotCommand::Delete { path, names, dry_run: false } => {
             let delete = async |name: &String| {
@@ -140,6 +141,9 @@ fn timestamp_name() -> String {
 
 async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()> {
     let (snapshots, schedules) = cluster.snapshots(path).await?;
+    if snapshots.iter().any(|snapshot| snapshot.frees > 0) {
+        note_erasure_coding(cluster, out).await?;
+    }
     let rows = snapshots.iter().map(|snapshot| {
         let frees = if snapshot.frees == 0 { String::new() } else { output::size(snapshot.frees) };
         let creator = if snapshot.by_schedule { "schedule" } else { "user" };
@@ -150,11 +154,7 @@ async fn list(cluster: &Cluster, out: Output, path: Option<String>) -> Result<()
     let mut text = if snapshots.is_empty() {
         "There are no snapshots.".to_owned()
     } else {
-        output::table(
-            &["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES IF REPLICATED"],
-            rows.collect(),
-            &[4],
-        )
+        output::table(&["DIRECTORY", "NAME", "CREATED", "MADE BY", "FREES"], rows.collect(), &[4])
     };
     for scheduled in &schedules {
         let Schedule { hourly, daily, weekly } = scheduled.schedule;

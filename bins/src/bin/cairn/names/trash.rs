@@ -4,7 +4,7 @@ use anyhow::Result;
 use cairn_common::exit::usage;
 use cairn_common::output::{self, Output};
 use cairn_core::id::TrashId;
-use cairn_core::message::TrashEntry;
+use cairn_core::message::{ClusterStatus, TrashEntry};
 use runtime_real::client::Cluster;
 use serde_json::{Value, json};
 
@@ -49,12 +49,18 @@ async fn empty(cluster: &Cluster, out: Output, arguments: &[String]) -> Result<(
     if let Some((selector, _)) = selectors.iter().find(|(_, has_matched)| !has_matched) {
         return Err(usage(format!("{selector}: nothing in the trash; `cairn trash` lists its contents")));
     }
-    let text = format!(
-        "permanently deleted {count} trash entries, {} if fully replicated; \
-         shared data frees less, and erasure-coded data frees less and later",
-        output::size(bytes)
-    );
-    out.print_result(&text, &json!({ "entries": count, "bytes": bytes }))
+    let text = format!("permanently deleted {count} trash entries, {} on disk", output::size(bytes));
+    out.print_result(&text, &json!({ "entries": count, "bytes": bytes }))?;
+    if bytes > 0 { note_erasure_coding(cluster, out).await } else { Ok(()) }
+}
+
+/// Qualifies sizes that the master computes from replica counts, if the cluster has encoded chunks.
+pub(super) async fn note_erasure_coding(cluster: &Cluster, out: Output) -> Result<()> {
+    let has_stripes = |status: ClusterStatus| status.cold.is_some_and(|cold| cold.coded_bytes > 0);
+    if out.json || out.quiet || !cluster.status().await.is_ok_and(has_stripes) {
+        return Ok(());
+    }
+    out.notice("sizes assume full replication; erasure-coded data frees less and later")
 }
 
 /// A command-line argument that selects trash entries.
@@ -121,8 +127,9 @@ pub(super) async fn list_trash(cluster: &Cluster, out: Output) -> Result<()> {
     if rows.is_empty() {
         return out.print_text("The trash is empty.");
     }
-    let header = ["NUMBER", "DELETED", "EXPIRES", "IF REPLICATED", "BY", "PATH"];
-    out.print_result(&output::table(&header, rows, &[0, 3]), &Value::Null)
+    let header = ["NUMBER", "DELETED", "EXPIRES", "ON DISK", "BY", "PATH"];
+    out.print_result(&output::table(&header, rows, &[0, 3]), &Value::Null)?;
+    note_erasure_coding(cluster, out).await
 }
 
 #[cfg(test)]
