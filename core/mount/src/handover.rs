@@ -231,9 +231,13 @@ mod tests {
         assert!(nodes.route(3).is_ambiguous, "the kernel may still use the former name");
         nodes.closed(3);
         nodes.forget(3, 1);
-        // The saved form does not say which extended attributes a file lacks.
-        let expected =
-            SeenAttributes { may_have_security_xattrs: true, may_have_capability: true, ..known(false) };
+        // The saved form does not say which extended attributes a file lacks, nor what its class was.
+        let expected = SeenAttributes {
+            may_have_security_xattrs: true,
+            may_have_capability: true,
+            was_scratch: None,
+            ..known(false)
+        };
         assert_eq!(nodes.known(3), Some(expected));
         nodes.forget(3, 1);
         assert_eq!(nodes.known(3), None);

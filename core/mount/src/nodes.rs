@@ -10,6 +10,7 @@ mod permission_changes;
 mod replies;
 mod routes;
 mod saved;
+mod scratch;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -81,6 +82,10 @@ pub struct SeenAttributes {
     /// False if it lacks `security.capability`.
     #[serde(skip, default = "unknown_after_handover")]
     pub may_have_capability: bool,
+    /// Whether it has had the class `scratch` since its data was last known to be on disk. A handover makes
+    /// that unknown.
+    #[serde(skip)]
+    pub was_scratch: Option<bool>,
 }
 
 fn unknown_after_handover() -> bool {
@@ -109,6 +114,7 @@ impl SeenAttributes {
             has_default_acl: status.default_acl.is_some(),
             may_have_security_xattrs: status.has_security_xattrs,
             may_have_capability: status.has_capability,
+            was_scratch: Some(status.pack_key.is_scratch()),
         }
     }
 
@@ -123,6 +129,7 @@ impl SeenAttributes {
             self.may_have_security_xattrs |= previous.may_have_security_xattrs;
             self.may_have_capability |= previous.may_have_capability;
         }
+        self.was_scratch = self.was_scratch.max(previous.was_scratch);
         let is_older = !self.directory && self.version() < previous.version();
         if is_older {
             reached!("mount.outdated_attributes_ignored");
@@ -222,6 +229,7 @@ pub struct Nodes {
     is_incomplete: bool,
     last_acls: Option<Arc<NodeAcls>>,
     invalidations: u64,
+    has_seen_scratch: bool,
 }
 
 impl Nodes {
@@ -237,6 +245,7 @@ impl Nodes {
             now: Time::ZERO,
             snapshots: BTreeMap::new(),
             is_incomplete: false,
+            has_seen_scratch: false,
             last_acls: None,
             invalidations: 0,
         }
@@ -333,6 +342,7 @@ impl Nodes {
             let mask = FileId(number ^ directory).of_present().0;
             self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
+        self.has_seen_scratch |= seen.was_scratch == Some(true);
         let node = self.nodes.entry(number).or_insert_with(|| {
             Node::new(seen, if self.is_incomplete { KernelPages::MayExist } else { KernelPages::None })
         });

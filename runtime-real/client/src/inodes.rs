@@ -11,12 +11,17 @@ const MAX_HOLDS: usize = 1_000;
 impl Cluster {
     /// Gives the file with this [`FileStatus::node`] another name, which must not exist.
     pub async fn hard_link(&self, file: FileId, to: impl Into<String>) -> Result<FileStatus> {
-        self.file_status(MasterRequest::Link { file, to: to.into() }).await
+        match self.change_names(MasterRequest::Link { file, to: to.into() }).await? {
+            MasterReply::Status(status) => Ok(status),
+            other => unreachable!("unexpected response to Link: {other:?}"),
+        }
     }
 
     /// Atomically swaps two existing files or directories.
     pub async fn exchange(&self, first: impl Into<String>, second: impl Into<String>) -> Result<()> {
-        self.execute(MasterRequest::Exchange { first: first.into(), second: second.into() }).await
+        self.change_names(MasterRequest::Exchange { first: first.into(), second: second.into() })
+            .await
+            .map(drop)
     }
 
     /// Creates a file without a name, as `O_TMPFILE` does. Open it with [`Cluster::edit_found`]. The master

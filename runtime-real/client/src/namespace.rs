@@ -164,9 +164,10 @@ impl Cluster {
         }
     }
 
-    /// Atomically renames a file or directory. With `replace`, an existing file at `to` is replaced.
+    /// Atomically renames a file or directory. With `replace`, an existing file at `to` is replaced. If data
+    /// leaves the class `scratch`, this then [waits until it is on disk](Cluster::wait_until_on_disk).
     pub async fn rename(&self, from: impl Into<String>, to: impl Into<String>, replace: bool) -> Result<()> {
-        self.execute(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await
+        self.change_names(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
     }
 
     /// Moves a file, or with `recursive` a whole tree, to the trash.

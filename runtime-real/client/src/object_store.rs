@@ -302,13 +302,12 @@ impl ObjectStore for CairnStore {
 
     /// Copies no data: both objects share the same chunks.
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> object_store::Result<()> {
-        self.object(from).await?;
+        let status = self.object(from).await?;
         let source = self.path(from);
         let target = self.path(to);
         let replace = matches!(options.mode, CopyMode::Overwrite);
-        self.with_parents(to, || self.cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE))
-            .await
-            .map(drop)
+        self.with_parents(to, || self.cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE)).await?;
+        self.cluster.wait_if_left_scratch(&status, &target).await.map_err(|error| to_store_error(to, error))
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> object_store::Result<()> {

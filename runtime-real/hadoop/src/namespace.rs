@@ -64,7 +64,7 @@ natives! {
             return call.wait(cluster.rename(from, to, false));
         }
         // Only `Move` lets a directory replace an empty one.
-        call.wait(cluster.master(MasterRequest::Move { from, to, replace, keep_ms: None })).map(drop)
+        call.wait(cluster.change_names(MasterRequest::Move { from, to, replace, keep_ms: None })).map(drop)
     }
 
     "delete" fn delete(call, session: jlong, path: JByteArray<'local>, recursive: jboolean) -> () {

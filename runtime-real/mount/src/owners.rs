@@ -18,7 +18,7 @@ const MAX_CACHE_ENTRIES: usize = 10_000;
 /// The maximum number of groups that the masters accept.
 const MAX_GROUPS: usize = 64;
 /// The id shown for an owner or group that has no local account.
-const NOBODY: u32 = 65_534;
+pub(crate) const NOBODY: u32 = 65_534;
 
 /// Caches account lookups, which may need a directory server.
 #[derive(Debug, Default)]
@@ -110,11 +110,19 @@ impl Owners {
     }
 
     /// Returns whether the kernel may take this caller for an owner, or a member of a group, that has no
-    /// local account.
-    pub(crate) fn may_be_mistaken(&self, caller: &Credentials) -> bool {
+    /// local account. `mapped_nobody` returns the uid and gid to which the caller's mount maps [`NOBODY`], or
+    /// `None` if it could be any.
+    pub(crate) fn may_be_mistaken(
+        &self,
+        caller: &Credentials,
+        mapped_nobody: impl FnOnce() -> Option<(u32, u32)>,
+    ) -> bool {
         let [user, group] =
             self.has_shown_unknown.each_ref().map(|has_shown| has_shown.load(Ordering::SeqCst));
-        user && caller.uid == NOBODY || group && (caller.is_in_group(NOBODY) || caller.groups.is_none())
+        let has_ids = |(uid, gid): (u32, u32)| {
+            user && caller.uid == uid || group && (caller.is_in_group(gid) || caller.groups.is_none())
+        };
+        (user || group) && (has_ids((NOBODY, NOBODY)) || mapped_nobody().is_none_or(has_ids))
     }
 
     pub(crate) async fn user_id(&self, name: &String) -> Option<u32> {

@@ -4,6 +4,8 @@
 mod mounts;
 mod privileges;
 
+use std::fs::File;
+use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
 
@@ -52,6 +54,23 @@ pub(crate) fn sees_all_threads() -> bool {
     is_visible(std::process::id())
         && std::fs::metadata("/proc/self/ns/pid")
             .is_ok_and(|namespace| namespace.ino() == INITIAL_PID_NAMESPACE)
+}
+
+/// Returns how a file's owner and group appear to a thread, assuming that an ID-mapped mount follows its user
+/// namespace. Returns `None` if they could appear as any: a nested namespace hides its parent's mapping.
+pub(crate) fn mapped_owner(thread: u32, owner: (u32, u32)) -> Option<(u32, u32)> {
+    let Some(privileges) = Privileges::of(thread).filter(Privileges::is_confined) else { return Some(owner) };
+    privileges.mapped(owner).or_else(|| is_in_child_namespace(thread)?.then_some(owner))
+}
+
+/// Returns whether the parent of a thread's user namespace is the one of this process.
+fn is_in_child_namespace(thread: u32) -> Option<bool> {
+    let namespace = File::open(format!("/proc/{thread}/ns/user")).ok()?;
+    // SAFETY: this request takes no argument.
+    let parent = unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_PARENT) };
+    // SAFETY: the descriptor is new, and has no other owner.
+    let parent = (parent >= 0).then(|| unsafe { File::from_raw_fd(parent) })?;
+    Some(parent.metadata().ok()?.ino() == std::fs::metadata("/proc/self/ns/user").ok()?.ino())
 }
 
 /// The ids with which a thread accesses files.

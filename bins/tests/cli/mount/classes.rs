@@ -1,6 +1,7 @@
 //! Storage classes of files that one mount writes.
 
 use super::*;
+use crate::commands::classes::{add_memory_volumes, replicas};
 
 #[test]
 fn a_mount_never_packs_files_of_two_classes_together() {
@@ -26,4 +27,38 @@ fn a_mount_never_packs_files_of_two_classes_together() {
             .map(|directory| dev.chunks_of(&Vec::from_iter((0..20).map(|n| format!("/{directory}/{n}")))));
         assert!(cold.len() < 20 && cold.is_disjoint(&plain), "{name}: {cold:?} and {plain:?}");
     }
+}
+
+#[test]
+fn data_that_leaves_scratch_is_on_disk_when_the_call_returns() {
+    if !may_mount() {
+        return;
+    }
+    let mut cluster = Daemons::start(3);
+    add_memory_volumes(&mut cluster);
+    cluster.cairn(&["mkdir", "-p", "/scratch/tree"]).ok();
+    cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
+    let on_disk = |path: &str| replicas(&cluster, path)[0].iter().filter(|medium| *medium == "hdd").count();
+    for name in ["renamed", "linked", "tree/file", "library", "synced"] {
+        let path = format!("/scratch/{name}");
+        cluster.put(&path, &random_bytes(1, 1 << 20));
+        until("the file is only in memory", || on_disk(&path) == 0);
+    }
+    let mount = Mount::new(&cluster, "here", &[]);
+    fs::rename(mount.path("scratch/renamed"), mount.path("renamed")).unwrap();
+    assert!(on_disk("/renamed") >= 2);
+    fs::hard_link(mount.path("scratch/linked"), mount.path("linked")).unwrap();
+    assert!(on_disk("/linked") >= 2);
+    fs::rename(mount.path("scratch/tree"), mount.path("tree")).unwrap();
+    assert!(on_disk("/tree/file") >= 2);
+    with_client(&cluster, "root", async |client| {
+        client.rename("/scratch/library", "/library", false).await.unwrap();
+    });
+    assert!(on_disk("/library") >= 2);
+
+    let file = File::open(mount.path("scratch/synced")).unwrap();
+    file.sync_all().unwrap();
+    cluster.cairn(&["class", "unset", "/scratch"]).ok();
+    file.sync_all().unwrap();
+    assert!(on_disk("/scratch/synced") >= 2);
 }

@@ -262,6 +262,45 @@ fn id_mapped_mount_stores_the_ids_of_the_container() {
     assert_eq!(errno_of(Detached::shifted(&dev, &unmappable.mount_point).map(drop)), Errno::INVAL);
 }
 
+/// Runs a program as a user of a user namespace.
+fn succeeds_in(namespace: &File, user: u32, mut program: Command) -> bool {
+    let namespace = namespace.as_raw_fd();
+    // SAFETY: the closure only makes system calls.
+    unsafe {
+        program.pre_exec(move || {
+            let has_entered = libc::setns(namespace, libc::CLONE_NEWUSER) == 0
+                && libc::setgid(user) == 0
+                && libc::setuid(user) == 0;
+            if has_entered { Ok(()) } else { Err(io::Error::last_os_error()) }
+        })
+    };
+    program.output().unwrap().status.success()
+}
+
+#[test]
+fn nobody_of_a_container_does_not_own_the_files_of_users_without_a_local_account() {
+    let Some((dev, mount)) = shared("idmap") else { return };
+    if !can_map_ids(&dev) {
+        return;
+    }
+    private_directory(&mount.path("ann"), ANN);
+    dev.put("/file", b"text");
+    dev.cairn(&["chown", "stranger:strangers", "/file"]).ok();
+    dev.cairn(&["chmod", "660", "/file"]).ok();
+    assert_eq!(owner_of(&mount.path("file")), (NOBODY, NOBODY));
+    let namespace = Detached::user_namespace(&dev).unwrap();
+    let volume = Detached::shifted(&dev, &mount.mount_point).unwrap();
+    let succeeds = |user, script| {
+        let mut shell = command("/bin/sh", dev.home());
+        shell.args(["-c", script]).current_dir(volume.path(""));
+        succeeds_in(&namespace, user, shell)
+    };
+    assert!(succeeds(ANN, "cat ann/file"));
+    for script in ["cat file", "chmod 666 file", "unshare --user cat file"] {
+        assert!(!succeeds(NOBODY, script), "{script}");
+    }
+}
+
 #[test]
 fn set_group_id_bit_follows_the_groups_of_an_id_mapping() {
     let Some((dev, mount)) = shared("idmap") else { return };
@@ -287,17 +326,7 @@ fn set_group_id_bit_follows_the_groups_of_an_id_mapping() {
         });
         let mut shell = command("/bin/sh", dev.home());
         shell.args(["-c", "echo more >>appended && : >truncated"]).current_dir(volume.path(""));
-        let namespace = namespace.as_raw_fd();
-        // SAFETY: the closure only makes system calls.
-        unsafe {
-            shell.pre_exec(move || {
-                let has_entered = libc::setns(namespace, libc::CLONE_NEWUSER) == 0
-                    && libc::setgid(user) == 0
-                    && libc::setuid(user) == 0;
-                if has_entered { Ok(()) } else { Err(io::Error::last_os_error()) }
-            })
-        };
-        assert!(shell.output().unwrap().status.success());
+        assert!(succeeds_in(&namespace, user, shell));
         for name in names.into_iter().chain(["created"]) {
             let mode = fs::metadata(top.join(name)).unwrap().mode();
             assert_eq!(mode & 0o2000 != 0, is_member, "{name} of {user}");

@@ -138,7 +138,8 @@ impl FileSystem {
             // read asks for them, and fails.
             self.caches().invalidate_attributes(handle.file.number).await;
         }
-        synced.map(drop).map_err(io_errno)
+        synced.map_err(io_errno)?;
+        self.wait_if_left_scratch(context, handle.file.number).await
     }
 
     /// Waits until a directory's changes are committed. For the mount's root, stores all changes.

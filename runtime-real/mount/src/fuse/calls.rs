@@ -233,7 +233,8 @@ impl AsyncFilesystem for Served {
     ) -> Result<EntryResponse> {
         let cluster = self.as_caller(context, self.cluster_for_link(context, number)).await?;
         let name = EntryName { parent: new_parent.0, name: &escaped(new_name) };
-        Ok(self.entry(acting_as(cluster, self.call(context).link(number.0, name)).await.map_err(errno_of)?))
+        let link = async { self.call(context).link(number.0, name).await.map_err(errno_of) };
+        Ok(self.entry(acting_as(cluster, self.change_names(context, vec![number.0], Box::pin(link))).await?))
     }
 
     async fn rename(
@@ -249,7 +250,8 @@ impl AsyncFilesystem for Served {
         let from = EntryName { parent: parent.0, name: &escaped(name) };
         let to = EntryName { parent: new_parent.0, name: &escaped(new_name) };
         if flags == RenameFlags::RENAME_EXCHANGE {
-            return self.call(context).exchange(from, to).await.map_err(errno_of);
+            let exchange = async { self.call(context).exchange(from, to).await.map_err(errno_of) };
+            return self.change_names(context, self.inodes_at(&[from, to]), Box::pin(exchange)).await;
         }
         if !(flags - RenameFlags::RENAME_NOREPLACE - RenameFlags::RENAME_WHITEOUT).is_empty() {
             return Err(Errno::EINVAL);
@@ -262,7 +264,8 @@ impl AsyncFilesystem for Served {
             Some(whiteout_owner) => self.creator(context, whiteout_owner).await,
             None => self.cluster(context).await,
         };
-        acting_as(cluster, self.call(context).rename(from, to, options)).await.map_err(errno_of)
+        let rename = async { self.call(context).rename(from, to, options).await.map_err(errno_of) };
+        acting_as(cluster, self.change_names(context, self.inodes_at(&[from]), Box::pin(rename))).await
     }
 
     async fn open(

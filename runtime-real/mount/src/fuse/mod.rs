@@ -28,6 +28,7 @@ mod requests;
 mod rights;
 mod runtime;
 mod saved_state;
+mod scratch;
 mod session;
 mod set_id;
 mod space;

@@ -12,7 +12,8 @@ use fuser::asynchronous::{RequestContext, Result};
 
 use super::FileSystem;
 use super::errno::{errno, errno_of};
-use crate::process::Credentials;
+use crate::owners::NOBODY;
+use crate::process::{self, Credentials};
 
 pub(super) const FAST_FAIL_TIMEOUT: Duration = Duration::from_nanos(calls::FAST_FAIL_TIMEOUT.0);
 
@@ -74,7 +75,12 @@ impl FileSystem {
             _ => return cluster.clone(),
         };
         let Some(caller) = Credentials::of(ids, thread) else { return cluster.clone() };
-        let is_privileged = caller.uid != 0 && self.trusts_kernel() && !self.owners.may_be_mistaken(&caller);
+        let nobody = (NOBODY, NOBODY);
+        let mapped_nobody = || {
+            if self.kernel_features().maps_ids { process::mapped_owner(thread, nobody) } else { Some(nobody) }
+        };
+        let is_privileged =
+            caller.uid != 0 && self.trusts_kernel() && !self.owners.may_be_mistaken(&caller, mapped_nobody);
         let mut identity = self.owners.identity(caller, account_groups).await;
         if is_privileged {
             identity = Privilege::Access.grant(identity);

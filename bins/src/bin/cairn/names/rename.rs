@@ -32,7 +32,7 @@ pub(crate) async fn mv(cluster: &Cluster, out: Output, args: MvArgs) -> Result<(
                 format!("{from}: not moved to {to}, where this command has already put {earlier_source}");
             return Err(Exit::Refused.because(text));
         }
-        match cluster.rename(from, &to, false).await {
+        match rename_at_once(cluster, from, &to, false).await {
             Err(ClientError::Master(MasterError::AlreadyExists(_))) if args.force => {
                 replace(cluster, from, &to).await?
             }
@@ -64,5 +64,10 @@ async fn replace(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
             result => return Ok(result.map(drop)?),
         }
     }
-    Ok(cluster.rename(from, to, true).await?)
+    Ok(rename_at_once(cluster, from, to, true).await?)
+}
+
+/// Unlike [`Cluster::rename`], this does not wait for data that leaves `scratch`.
+async fn rename_at_once(cluster: &Cluster, from: &str, to: &str, replace: bool) -> Result<(), ClientError> {
+    cluster.master(MasterRequest::Rename { from: from.into(), to: to.into(), replace }).await.map(drop)
 }

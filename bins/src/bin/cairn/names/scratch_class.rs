@@ -1,9 +1,6 @@
 //! Makes data durable when it leaves the storage class `scratch`.
 
-use std::time::{Duration, Instant};
-
-use anyhow::Result;
-use cairn_common::exit::Exit;
+use anyhow::{Context, Result};
 use cairn_common::output::Output;
 use cairn_common::text::escaped;
 use cairn_core::error::{ClientError, MasterError};
@@ -80,33 +77,11 @@ impl ScratchPaths<'_> {
     }
 
     async fn wait_until_on_disk(&self, to: &str) -> Result<()> {
-        let timeout = Duration::from_millis(self.cluster.tuning().operation_deadline_ms);
-        let mut last_count = 0;
-        let mut last_progress = Instant::now();
-        let is_page_done = async |page: &ClassProgress| {
-            if last_count != page.in_memory {
-                last_count = page.in_memory;
-                last_progress = Instant::now();
+        match self.cluster.wait_until_on_disk(to).await {
+            Err(ClientError::Master(MasterError::Protocol(_))) => {
+                class_wait_fallback::warn_unconfirmed(self.out, to)
             }
-            if page.in_memory > 0 && last_progress.elapsed() >= timeout {
-                return Err(Exit::Unavailable.because(
-                    "it is still only in memory; run `cairn status` to see why it is not being copied",
-                ));
-            }
-            Ok(page.in_memory == 0)
-        };
-        let progress = poll_progress(self.cluster, to, is_page_done).await;
-        if progress.as_ref().is_err_and(class_wait_fallback::is_unsupported) {
-            return class_wait_fallback::warn_unconfirmed(self.out, to);
-        }
-        match progress
-            .map_err(|error| error.context(format!("{to}: exists, but is not yet safe from power loss")))?
-            .missing
-        {
-            0 => Ok(()),
-            missing => Err(Exit::Unavailable.because(format!(
-                "{to}: exists, but {missing} of its chunks are on no live chunkserver; see `cairn fsck`"
-            ))),
+            waited => waited.with_context(|| format!("{to}: exists, but is not yet safe from power loss")),
         }
     }
 }

@@ -1,0 +1,44 @@
+//! Tracks the inodes whose data may be only in memory, because they have had the class `scratch`.
+
+use super::Nodes;
+
+impl Nodes {
+    /// Returns whether an inode has had the class `scratch`, or `None` if only the master can tell.
+    pub fn was_scratch(&self, number: u64) -> Option<bool> {
+        let known = self.known(number)?;
+        // Creating files in a directory does not refresh its status, which may predate their class.
+        let may_be_outdated = known.directory && self.has_seen_scratch;
+        known.was_scratch.filter(|was_scratch| *was_scratch || !may_be_outdated)
+    }
+
+    /// Records that an inode has left `scratch`, and that its data has reached the disks.
+    pub fn on_reached_disk(&mut self, number: u64) {
+        if let Some(node) = self.nodes.get_mut(&number) {
+            node.known.was_scratch = Some(false);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core_types::message::FileStatus;
+
+    use super::*;
+    use crate::{ROOT, SeenAttributes};
+
+    fn known(directory: bool) -> SeenAttributes {
+        SeenAttributes::of(&FileStatus { directory, names: 1, ..FileStatus::default() }, (0, 0))
+    }
+
+    #[test]
+    fn file_counts_as_scratch_until_its_data_is_on_disk() {
+        let mut nodes = Nodes::new("/", known(true));
+        nodes.found(2, ROOT, "directory", known(true));
+        assert_eq!(nodes.was_scratch(2), Some(false));
+        nodes.found(3, 2, "file", SeenAttributes { was_scratch: Some(true), ..known(false) });
+        nodes.seen(3, known(false));
+        assert_eq!([2, 3].map(|number| nodes.was_scratch(number)), [None, Some(true)]);
+        nodes.on_reached_disk(3);
+        assert_eq!(nodes.was_scratch(3), Some(false));
+    }
+}

@@ -1,0 +1,84 @@
+//! Waits for the disks when data leaves the storage class `scratch`. The mount's own writes go to packs, which
+//! are on disk, so only earlier data can be in memory.
+
+use cairn_client::{ClientError, Cluster, MasterError, MasterRequest};
+use cairn_core_mount::calls::{EntryName, is_missing};
+use fuser::Errno;
+use fuser::asynchronous::{RequestContext, Result};
+
+use super::FileSystem;
+use super::requests::ClientResult;
+use crate::locked;
+
+impl FileSystem {
+    /// Returns the inodes that the kernel has for these names.
+    pub(super) fn inodes_at(&self, names: &[EntryName<'_>]) -> Vec<u64> {
+        let nodes = locked(&self.nodes);
+        names.iter().filter_map(|name| nodes.at(name.parent, name.name)).collect()
+    }
+
+    /// Runs a call that gives inodes new names, and waits until what it takes out of `scratch` is on disk.
+    pub(super) async fn change_names<T>(
+        &self,
+        context: &RequestContext,
+        inodes: Vec<u64>,
+        change: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        for &number in &inodes {
+            let is_unknown = locked(&self.nodes).was_scratch(number).is_none();
+            let request = MasterRequest::StatFile { file: self.masters.naming().file(number) };
+            // If this fails, the change reports the reason.
+            if is_unknown && let Ok(status) = self.status(context, request).await? {
+                self.record_status(number, &status).await;
+            }
+        }
+        let result = change.await?;
+        for number in inodes {
+            self.wait_if_left_scratch(context, number).await?;
+        }
+        Ok(result)
+    }
+
+    /// Waits until the data at and below an inode is on disk, if it had the class `scratch` and now has
+    /// another.
+    pub(super) async fn wait_if_left_scratch(&self, context: &RequestContext, number: u64) -> Result<()> {
+        if locked(&self.nodes).was_scratch(number) != Some(true) {
+            return Ok(());
+        }
+        let cluster = self.data_cluster(self.cluster(context).await);
+        // A timeout of this wait must not count as an outage of the masters.
+        let waiting = Box::pin(async { Ok(self.follow_to_disk(&cluster, number).await) });
+        match self.await_result(context, waiting).await?.flatten() {
+            Ok(()) => Ok(()),
+            // The file has been deleted, or the master is too old to report progress.
+            Err(ClientError::Master(MasterError::NotFound(_) | MasterError::Protocol(_))) => Ok(()),
+            Err(error) => {
+                tracing::warn!("inode {number} has left `scratch`, but is not safe from power loss: {error}");
+                Err(Errno::EIO)
+            }
+        }
+    }
+
+    /// The master reports progress only by path, so this starts over if the inode is moved meanwhile.
+    async fn follow_to_disk(&self, cluster: &Cluster, number: u64) -> ClientResult<()> {
+        let file = self.masters.naming().file(number);
+        let mut last_wait: Option<(String, ClientResult<()>)> = None;
+        loop {
+            let status = cluster.file_status(MasterRequest::StatFile { file }).await?;
+            if status.pack_key.is_scratch() || status.names == 0 {
+                return Ok(());
+            }
+            // A status from a delegation has no path.
+            let has_path = status.path.starts_with('/');
+            let cached_path = locked(&self.nodes).path(number).filter(|_| !has_path);
+            let path = cached_path.unwrap_or(status.path);
+            if let Some((_, waited)) = last_wait.filter(|(waited_at, _)| *waited_at == path) {
+                return waited.map(|()| locked(&self.nodes).on_reached_disk(number));
+            }
+            last_wait = match cluster.wait_until_on_disk(&path).await {
+                Err(error) if !is_missing(&error) => return Err(error),
+                waited => Some((path, waited)),
+            };
+        }
+    }
+}
