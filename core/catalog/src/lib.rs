@@ -72,7 +72,7 @@ pub use principals::{Account, JoinArgs, MAX_INVITATIONS, MAX_PRINCIPALS, MAX_VAL
 pub use read_plan::ReadRange;
 pub use servers::ServerLocation;
 pub use snapshots::{Diff, Finder, GcPass, GcResults, Holders, Restorable, RestorableScan, Uses};
-pub use standbys::MAX_DOWNTIME_MS;
+pub use standbys::{MAX_DOWNTIME_MS, UNKNOWN_LAG_MS};
 pub use versions::VersionRange;
 
 use alloc::collections::BTreeSet;

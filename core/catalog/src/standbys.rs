@@ -14,8 +14,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-pub use self::origin::MAX_DOWNTIME_MS;
 pub(crate) use self::origin::Origins;
+pub use self::origin::{MAX_DOWNTIME_MS, UNKNOWN_LAG_MS};
 use crate::apply::Plan;
 use crate::changes::{MissingParents, Mkdir};
 use crate::names::namespace::ROOT;
@@ -369,7 +369,7 @@ impl Catalog {
             directory,
             published: self.snapshot_name(*published).into(),
             as_of: *as_of,
-            lag_ms: now.0.saturating_sub(as_of.0),
+            lag_ms: origin::lag_ms(*as_of, now),
             token: claim.map(|(token, _)| token.0),
             cycle: cycle.clone(),
             // The log's responses must equal those of earlier releases.

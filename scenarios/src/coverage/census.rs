@@ -23,6 +23,7 @@ pub const CI: &[(Profile, u64, u64)] = &[
 
 /// Requests and log records that CI's runs need not reach, each with the reason.
 pub const UNREACHED: &[(&str, &str)] = &[
+    ("record.AdjustClock", "needs a wrong clock at the latest level; covered by `master::tests::leadership`"),
     ("record.Adopt", "only earlier releases wrote it; covered by `catalog::tests`"),
     ("record.BorrowSnapshot", ONLY_ATOMIC_COPY),
     ("record.ForgetServer", "a server must be offline for days; covered by `master::tests::service`"),
@@ -35,6 +36,7 @@ pub const UNREACHED: &[(&str, &str)] = &[
     ("record.SetMemoryOnly", "every simulated chunkserver has a disk; covered by `master::tests::classes`"),
     ("record.SetModified", "few runs set a time by path; the default sweep sends it"),
     ("record.SkipChunkIds", "needs `--accept-backup` during a partition; covered by `directed::split_brain`"),
+    ("record.StepClock", "needs an hour of downtime; covered by `master::tests::leadership`"),
     ("record.RecordTime", "a clock must be correct for an hour; covered by `catalog::tests::principals`"),
     ("request.AddMaster", "sent at the start of every run with several masters, before counting begins"),
     ("request.AskCleaning", "only `cairn compact` sends it; covered by `cli::secure`"),

@@ -39,11 +39,21 @@ pub(crate) struct SimEnvironment {
     /// Whether monotonic clocks jump too, and not only wall clocks.
     has_jumps: bool,
     has_drift: bool,
+    first_leadership: u64,
     /// The libraries stamp their requests with nanoseconds, as a mount does.
     has_precise_clocks: bool,
     allows_write_back: bool,
     classes: Vec<Keeping>,
     hosts: Mutex<BTreeMap<String, Host>>,
+}
+
+/// Returns a number that changes when a master restarts or a new term begins.
+fn leadership(cluster: &Cluster) -> u64 {
+    let masters = cluster.masters();
+    let processes = masters.iter().map(|name| cluster.world.process(name).0).fold(0, u64::wrapping_add);
+    // Not their sum, which stays the same if the others' terms rise by that of a master that stops.
+    let terms = masters.iter().filter_map(|name| cluster.inspect_master(name, |master| term_of(master).1));
+    processes ^ (terms.max().unwrap_or(0) << 32)
 }
 
 /// The process of a mount.
@@ -81,6 +91,7 @@ impl SimEnvironment {
             has_steady_clocks,
             has_jumps: faults().any(|fault| matches!(fault, Fault::Jump { .. })),
             has_drift: faults().any(|fault| matches!(fault, Fault::Drift { .. })),
+            first_leadership: leadership(cluster),
             has_precise_clocks: plan.seed.is_multiple_of(2),
             allows_write_back: plan.allows_write_back() && has_steady_clocks,
             classes: faults().filter_map(class_of).collect(),
@@ -225,21 +236,17 @@ impl Environment for SimEnvironment {
     }
 
     fn lag_clock(&self) -> Option<LagClock> {
-        let cluster = &self.cluster;
-        // A new leader cannot tell a step of the wall clock from the time since the last record.
-        let masters = cluster.masters();
-        let processes = masters.iter().map(|name| cluster.world.process(name).0).fold(0, u64::wrapping_add);
-        // Not their sum, which stays the same if the others' terms rise by that of a master that stops.
-        let terms =
-            masters.iter().filter_map(|name| cluster.inspect_master(name, |master| term_of(master).1));
-        let epoch = if self.has_steady_clocks { 0 } else { processes ^ (terms.max().unwrap_or(0) << 32) };
-        (!self.has_jumps).then(|| LagClock { epoch, now: cluster.world.now() })
+        // A new leader takes a clock that is ahead for downtime.
+        let epoch = if self.has_steady_clocks { 0 } else { leadership(&self.cluster) };
+        (!self.has_jumps).then(|| LagClock { epoch, now: self.cluster.world.now() })
     }
 
     fn wall_time(&self) -> WallTime {
         let accuracy = match () {
             () if self.cluster.has_stepped_wall_clocks() => Accuracy::Stepped,
             () if self.has_drift || !self.has_steady_clocks => Accuracy::Close,
+            // A retention does not count the time between two leaders.
+            () if leadership(&self.cluster) != self.first_leadership => Accuracy::Close,
             () => Accuracy::Exact,
         };
         WallTime { now: UnixMs(WALL_START_MS + self.cluster.world.now().since(Time(0)).as_ms()), accuracy }

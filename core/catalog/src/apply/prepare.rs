@@ -121,7 +121,9 @@ impl Catalog {
                 self.plan_join(JoinArgs { hash, key, server: *server, root_until: *root_until }, self.latest)
             }
             Change::Revoke { identity, name } => self.prepare_revoke(identity, name),
-            Change::StepClock { forward, by_ms } => Ok(Plan::StepClock { forward: *forward, by_ms: *by_ms }),
+            Change::StepClock { forward, by_ms } | Change::AdjustClock { forward, by_ms, .. } => {
+                Ok(Plan::StepClock { forward: *forward, by_ms: *by_ms })
+            }
             Change::SetModified { identity, path, modified } => {
                 self.prepare_set_modified(identity, path, *modified)
             }

@@ -1150,4 +1150,12 @@ changes! {
         limits: [],
         touches: [Touch::TreeAt(from), Touch::Path(to)],
     }
+    /// Like [`Change::StepClock`], which from this level on stands only for downtime. This also moves the times
+    /// of standbys.
+    122 = AdjustClock {
+        forward: bool,
+        by_ms: u64,
+        /// For how long the leader has led, and so has compared the wall clock with its monotonic clock.
+        led_ms: u64,
+    } => { level: STANDBY_REPAIR, user: None, paths: ["", ""], limits: [], touches: [] }
 }

@@ -9,6 +9,7 @@ mod clock;
 pub(crate) mod journal;
 mod lengths;
 mod marks;
+mod rights;
 mod status;
 
 use alloc::string::String;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::changes::MAX_UNCOUNTED_LINKS;
 pub(crate) use self::marks::Mark;
+pub(crate) use self::rights::NodeRights;
 use super::acl_table::{AclNumbers, AclTable};
 use super::intern::{NameId, Names};
 use super::node::{Directory, Kind, Node, Weight};
@@ -28,7 +30,6 @@ use crate::files::file::Extents;
 use crate::id_skip::IdSkip;
 use crate::tree::Tree;
 use crate::tree::number::{key, put_key, take, take_key};
-use cairn_core_types::access::acl::Permissions;
 use cairn_core_types::error::{Denial, MasterError};
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::Identity;
@@ -278,18 +279,7 @@ impl Namespace {
         needs: u16,
         path: &str,
     ) -> Result<(), MasterError> {
-        let owner = self.names.text(node.owner);
-        let group = self.names.text(node.group);
-        // The ACL cannot affect these callers, so it need not be read for them.
-        let acl = if self.owns(identity, node) { None } else { self.acls.entries(node.acls.access) };
-        let permissions = Permissions {
-            owner,
-            group,
-            mode: node.mode,
-            directory: node.directory().is_some(),
-            acl: acl.as_ref(),
-        };
-        if permissions.allows(&identity.user, &identity.groups, needs) {
+        if self.allows(identity, NodeRights::of(node), node.directory().is_some(), needs) {
             return Ok(());
         }
         Err(permission::missing_bits_error(path, needs))

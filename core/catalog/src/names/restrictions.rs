@@ -5,71 +5,67 @@
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
 
-use super::acl_table::AclNumber;
-use super::intern::NameId;
-use super::node::Node;
+use super::namespace::NodeRights;
+use super::permission::EXECUTE;
 use crate::Catalog;
 use crate::shared_map::SharedMap;
-use cairn_core_types::access::acl::{EXECUTE, Permissions};
 use cairn_core_types::id::FileId;
 use cairn_core_types::levels;
 use cairn_core_types::message::Identity;
 
 const SEARCHABLE_BY_ALL: u16 = 0o111;
 
-/// The permissions of a directory that some users may not search.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct Restriction {
-    owner: NameId,
-    group: NameId,
-    mode: u16,
-    acl: u32,
-}
+/// For each deleted name, the directories above it that some users may not search. A version that this cluster
+/// has moved into a history has an entry even if there are none. It is removed when the name is restored or
+/// freed.
+pub(crate) type Restrictions = SharedMap<FileId, Arc<[NodeRights]>>;
 
-impl Restriction {
-    fn of(directory: Node) -> Option<Restriction> {
-        let Node { owner, group, mode, acls, .. } = directory;
-        let is_restricted = mode & SEARCHABLE_BY_ALL != SEARCHABLE_BY_ALL || acls.access != AclNumber(0);
-        is_restricted.then_some(Restriction { owner, group, mode, acl: acls.access.0 })
-    }
+fn is_restricted(directory: &NodeRights) -> bool {
+    directory.mode & SEARCHABLE_BY_ALL != SEARCHABLE_BY_ALL || directory.acl != 0
 }
-
-/// The restrictions of each name that has any. They are removed when it is restored or freed.
-pub(crate) type Restrictions = SharedMap<FileId, Arc<[Restriction]>>;
 
 impl Catalog {
-    /// Records the restrictions above a name that is about to leave its directory.
-    pub(crate) fn remember_restrictions(&mut self, name: FileId) {
-        // A noncurrent version keeps those of its key.
-        if !self.has_level(levels::FORMER_DIRECTORIES) || self.is_in_history(name) {
-            return;
-        }
+    fn restrictions_above(&self, name: FileId) -> Arc<[NodeRights]> {
         let directories = self.ancestry(name).skip(1).filter_map(|id| self.namespace.node(id));
-        let mut found: Vec<Restriction> = directories.filter_map(Restriction::of).collect();
+        let mut found = Vec::from_iter(directories.map(|node| NodeRights::of(&node)).filter(is_restricted));
         found.sort_unstable();
         found.dedup();
+        // The empty default does not allocate.
+        if found.is_empty() { Arc::default() } else { found.into() }
+    }
+
+    /// Records the restrictions above a name that is about to be deleted.
+    pub(crate) fn remember_restrictions(&mut self, name: FileId) {
+        // A noncurrent version keeps those of its key. If they are unknown, it gets those of the history.
+        if !self.has_level(levels::FORMER_DIRECTORIES)
+            || self.knows_former_directories(name) && self.is_in_history(name)
+        {
+            return;
+        }
+        let found = self.restrictions_above(name);
         if found.is_empty() {
             self.restrictions.remove(&name);
         } else {
-            self.restrictions.insert(name, found.into());
+            self.restrictions.insert(name, found);
         }
+    }
+
+    /// Records the restrictions above a version that is about to move into the history.
+    pub(crate) fn remember_key_restrictions(&mut self, version: FileId) {
+        let found = self.restrictions_above(version);
+        self.restrictions.insert(version, found);
+    }
+
+    /// Whether the directories of a noncurrent version's key were recorded. A mirror or the restore of a
+    /// snapshot puts a version into the history without them.
+    pub(crate) fn knows_former_directories(&self, version: FileId) -> bool {
+        self.restrictions.contains_key(&version)
     }
 
     /// Whether `identity` could search all directories above a name when it left them.
     pub(super) fn could_search_above(&self, identity: &Identity, name: FileId) -> bool {
-        let allows = |restriction: &Restriction| {
-            let acl = self.namespace.acls.entries(AclNumber(restriction.acl));
-            let permissions = Permissions {
-                owner: self.namespace.names.text(restriction.owner),
-                group: self.namespace.names.text(restriction.group),
-                mode: restriction.mode,
-                directory: true,
-                acl: acl.as_ref(),
-            };
-            permissions.allows(&identity.user, &identity.groups, EXECUTE)
-        };
+        let allows = |directory: &NodeRights| self.namespace.allows(identity, *directory, true, EXECUTE);
         self.restrictions.get(&name).is_none_or(|restrictions| restrictions.iter().all(allows))
     }
 }

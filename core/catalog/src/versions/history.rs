@@ -242,7 +242,7 @@ impl Catalog {
             if self.namespace.stored_version(entry).is_some_and(|stored| stored.is_marker) {
                 self.store_version(entry, Some(version));
             }
-            self.remember_restrictions(entry);
+            self.remember_key_restrictions(entry);
             let slot = self.history_slot(key, version.id(), at);
             self.move_version(entry, slot, at, events);
         }
@@ -311,10 +311,10 @@ impl Catalog {
         }
     }
 
-    /// Returns the path of its key, if `name` has recently moved into a history (V9).
+    /// Returns the path of its key, if this cluster has recently moved `name` into a history (V9).
     pub(crate) fn former_path(&self, name: FileId) -> Option<String> {
         let node = self.namespace.node(name).filter(|_| !self.buckets.is_empty())?;
-        VersionId::of_file_name(&node.name)?;
+        VersionId::of_file_name(&node.name).filter(|_| self.knows_former_directories(name))?;
         let moved = self.namespace.node(self.namespace.link_target(name))?.changed?.to_ms();
         let bucket =
             self.bucket_above(name).filter(|_| self.latest.0.saturating_sub(moved.0) < FORMER_PATH_TTL_MS)?;

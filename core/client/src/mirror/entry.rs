@@ -137,6 +137,7 @@ impl<S: Caller, T: Caller> Versions<'_, S, T> {
             target.master(MasterRequest::SetXattr { file, name, value: None, exists: None }).await?;
         }
         for Xattr { name, value } in xattrs {
+            target.check_can_store(&name)?;
             target.master(MasterRequest::SetXattr { file, name, value: Some(value), exists: None }).await?;
         }
         Ok(())

@@ -30,6 +30,15 @@ impl<C> Site<'_, C> {
         self.level >= levels::STANDBY_REPAIR
     }
 
+    /// Masters without versioning would reject its attributes only for their names.
+    pub(super) fn check_can_store(&self, xattr: &str) -> Result<()> {
+        if self.level >= levels::VERSIONING || !xattr.starts_with(Xattr::CAIRN) {
+            return Ok(());
+        }
+        let text = "it cannot store a versioned bucket yet: upgrade all of its masters";
+        Err(MirrorError::Request { side: self.side, error: MasterError::InvalidArgument(text.into()).into() })
+    }
+
     pub(super) fn in_snapshot(&self, name: &str, path: &str) -> String {
         format!("{}/.snapshot/{name}{path}", self.path.trim_end_matches('/'))
     }
@@ -196,5 +205,21 @@ impl<'a, C: Caller> Site<'a, C> {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::string::ToString;
+    use cairn_core_types::message::Versioning;
+
+    #[test]
+    fn target_without_versioning_is_told_to_upgrade() {
+        let target = |level| Site { side: Side::Target, caller: &(), path: "/b", level, identity: None };
+        let error = target(levels::MIRRORING).check_can_store(Versioning::XATTR).unwrap_err();
+        assert!(error.to_string().contains("upgrade all of its masters"), "{error}");
+        assert_eq!(target(levels::MIRRORING).check_can_store("user.a"), Ok(()));
+        assert_eq!(target(levels::VERSIONING).check_can_store(Versioning::XATTR), Ok(()));
     }
 }

@@ -3,6 +3,7 @@
 
 use cairn_core_catalog::command::Change;
 use cairn_core_catalog::{Catalog, MAX_DOWNTIME_MS};
+use cairn_core_types::levels;
 use cairn_core_types::time::{Time, UnixMs, WallClock};
 
 /// A clock change up to this size is treated as drift and is not logged.
@@ -14,12 +15,14 @@ const TIME_LOG_INTERVAL_MS: u64 = 30 * 60 * 1000;
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Wall {
     clock: WallClock,
-    /// Proposed `StepClock` records. Until they are applied, the age of trash entries is unknown.
+    /// Proposed records of steps. Until they are applied, the age of trash entries is unknown.
     pending_steps: u32,
     /// Whether the clock has made a step that this master could not log.
     has_unlogged_step: bool,
     /// The timestamp of the last record that this master has applied, and when it did so.
     last_record: (UnixMs, Time),
+    /// When this master last became the leader.
+    led_since: Time,
 }
 
 impl Wall {
@@ -57,7 +60,7 @@ impl Wall {
         let before = core::mem::replace(&mut self.clock, clock);
         self.has_unlogged_step |=
             catalog.is_none() && before.at(now).0.abs_diff(clock.at(now).0) > MAX_DRIFT_MS;
-        self.step_clock(catalog?, before.at(now), clock.at(now))
+        self.step_clock(catalog?, before.at(now), clock.at(now), Some(now.since(self.led_since).as_ms()))
     }
 
     /// Logs a clock step before a leader's first record, if the clock went back or downtime exceeded its
@@ -65,7 +68,9 @@ impl Wall {
     pub(crate) fn compare_clock(&mut self, now: Time, catalog: &Catalog) -> Option<Change> {
         let latest = catalog.latest();
         let actual = self.at(now);
-        let elapsed_ms = if core::mem::take(&mut self.has_unlogged_step) {
+        self.led_since = now;
+        let has_unlogged_step = core::mem::take(&mut self.has_unlogged_step);
+        let elapsed_ms = if has_unlogged_step {
             // By the wall clock, part of that step would pass for downtime, and expire trash entries early.
             let (stamped, applied) = self.last_record;
             if stamped == latest { now.since(applied).as_ms() } else { 0 }
@@ -73,15 +78,26 @@ impl Wall {
             actual.0.saturating_sub(latest.0)
         };
         let expected = UnixMs(latest.0.saturating_add(elapsed_ms.min(MAX_DOWNTIME_MS)));
-        self.step_clock(catalog, expected, actual)
+        self.step_clock(catalog, expected, actual, (has_unlogged_step || actual < latest).then_some(0))
     }
 
-    fn step_clock(&mut self, catalog: &Catalog, expected: UnixMs, actual: UnixMs) -> Option<Change> {
+    /// `led_ms` is `None` if the difference is downtime, in which the data of standbys has aged.
+    fn step_clock(
+        &mut self,
+        catalog: &Catalog,
+        expected: UnixMs,
+        actual: UnixMs,
+        led_ms: Option<u64>,
+    ) -> Option<Change> {
         let by_ms = expected.0.abs_diff(actual.0);
         if by_ms > MAX_DRIFT_MS && catalog.latest() != UnixMs(0) {
             cairn_core_types::reached!("clock.stepped");
             self.pending_steps += 1;
-            return Some(Change::StepClock { forward: actual > expected, by_ms });
+            let forward = actual > expected;
+            return Some(match led_ms.filter(|_| catalog.rules().level >= levels::STANDBY_REPAIR) {
+                Some(led_ms) => Change::AdjustClock { forward, by_ms, led_ms },
+                None => Change::StepClock { forward, by_ms },
+            });
         }
         None
     }

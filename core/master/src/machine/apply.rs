@@ -179,7 +179,7 @@ impl Master {
             Change::EndStripe { group } | Change::DissolveStripe { group } => {
                 self.leader.stripes.on_ended(group)
             }
-            Change::StepClock { .. } => self.cx.wall.on_clock_stepped(),
+            Change::StepClock { .. } | Change::AdjustClock { .. } => self.cx.wall.on_clock_stepped(),
             Change::RevokeDelegations { holder } => self.leader.delegations.end_recall(holder),
             _ => {}
         }

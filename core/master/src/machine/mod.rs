@@ -47,6 +47,11 @@ impl Machine for Master {
         if self.cx.phase == Phase::Halted {
             return self.continue_salvage(input, effects);
         }
+        // A serving master wakes for each background step, so it was not running if it is this late.
+        let lateness = now.since(self.cx.now + self.cx.tick());
+        if self.is_ready() && lateness > ms(self.cx.config.heartbeat_ms) {
+            self.cluster.servers.on_master_paused(lateness);
+        }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);
         if self.cx.access.requires_encryption()

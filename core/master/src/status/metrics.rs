@@ -207,7 +207,8 @@ impl Report<'_> {
             put(&mut metrics, *kind, name, help, *value);
         }
         if !self.raft.follows(self.cx.now) {
-            put_mirror_metrics(&mut metrics, &self.cx.catalog.list_standbys(self.cx.wall.at(self.cx.now)));
+            let standbys = self.cx.catalog.list_standbys(self.cx.wall.at(self.cx.now));
+            put_mirror_metrics(&mut metrics, &standbys, self.cx.wall.is_settled());
             put_risk_metrics(&mut metrics, &status);
             metrics.push(Metric {
                 name: HEALTH_METRIC.into(),

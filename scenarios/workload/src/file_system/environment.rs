@@ -56,8 +56,8 @@ pub trait Environment: Send + Sync {
     fn note(&self, line: &dyn std::fmt::Display);
 }
 
-/// The true time. Masters must measure the span between two readings of one epoch correctly, whatever their
-/// wall clocks do.
+/// The true time. Whatever their wall clocks do, masters must not understate the span between two readings,
+/// and must not overstate it within one epoch.
 #[derive(Clone, Copy, Debug)]
 pub struct LagClock {
     pub epoch: u64,

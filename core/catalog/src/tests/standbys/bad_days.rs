@@ -91,14 +91,30 @@ fn lag_includes_the_age_at_the_source_and_no_step_of_the_clock() {
     assert_eq!(lag(&fixture), 5_003);
     assert_eq!(fixture.checkpointed().list_standbys(UnixMs(0))[0].sources, [7]);
     fixture.now -= DAY / 2;
-    fixture.ok(Change::StepClock { forward: false, by_ms: DAY / 2 });
+    fixture.ok(Change::AdjustClock { forward: false, by_ms: DAY / 2, led_ms: 6_000 });
     assert_eq!(lag(&fixture), 5_004);
     fixture.now += DAY;
-    fixture.ok(Change::StepClock { forward: true, by_ms: DAY });
+    fixture.ok(Change::AdjustClock { forward: true, by_ms: DAY, led_ms: 6_000 });
     assert_eq!(lag(&fixture), 5_005);
     fixture.now += DAY;
     fixture.ok(Change::StepClock { forward: true, by_ms: DAY - crate::MAX_DOWNTIME_MS });
     assert_eq!(lag(&fixture), 5_006 + DAY, "data ages while no master runs");
+}
+
+#[test]
+fn step_of_the_clock_makes_a_lag_from_before_the_leader_unknown_until_a_new_cycle() {
+    const DAY: u64 = 86_400_000;
+    let (mut fixture, _) = updating();
+    fixture.now += DAY;
+    fixture.ok(Change::AdjustClock { forward: true, by_ms: DAY, led_ms: 0 });
+    assert_eq!(lag(&fixture), crate::UNKNOWN_LAG_MS);
+    fixture.now += DAY;
+    fixture.ok(Change::AdjustClock { forward: true, by_ms: DAY, led_ms: 9 * DAY });
+    assert_eq!(lag(&fixture), crate::UNKNOWN_LAG_MS);
+    let mirror = fixture.claim();
+    fixture.ok(begin_cycle(&mirror, Some(".mirror-1"), ".mirror-3", false));
+    fixture.ok(commit(&mirror, 1));
+    assert_eq!(lag(&fixture), 2);
 }
 
 #[test]

@@ -83,6 +83,49 @@ fn a_download_outlasts_an_overwrite_for_a_day() {
 }
 
 #[test]
+fn a_version_that_a_mirror_has_put_into_the_history_is_not_read_by_id() {
+    let mut fixture = bucket();
+    let version = fixture.put_version("k", 1);
+    fixture.mark_deleted("k");
+    let path = format!("/b/.cairn-versions/k/{}", version.file_name());
+    let root = caller("root");
+    let act = |identity: &Identity, action| Change::Standby {
+        identity: identity.clone(),
+        path: "/b".into(),
+        action,
+    };
+    fixture.ok(act(&root, StandbyAction::Demote));
+    let MasterReply::Standbys { standbys, .. } = fixture.ok(act(&root, StandbyAction::Claim)) else {
+        panic!()
+    };
+    let mirror = FencingToken(standbys[0].token.unwrap()).identity();
+    let base = Some(cairn_core_types::message::RESYNC_BASE.into());
+    fixture.ok(act(&mirror, StandbyAction::Begin { base, next: ".mirror-1".into(), rewind: true }));
+    let identity = || mirror.clone();
+    fixture.ok(Change::Delete { identity: identity(), path: path.clone(), recursive: false, undelete_ms: 0 });
+    fixture.ok(Change::CreateFile {
+        identity: identity(),
+        path: path.clone(),
+        mode: 0o600,
+        options: OPTIONS,
+    });
+    fixture.ok(Change::Chmod { identity: identity(), path: path.clone(), mode: 0o644 });
+    let usage = fixture.catalog.usage(&mirror, "/b", |_| 0).unwrap();
+    let commit =
+        StandbyAction::Commit { bytes: usage.bytes, files: usage.files, directories: usage.directories };
+    fixture.ok(act(&mirror, commit));
+    fixture.ok(act(&root, StandbyAction::Promote));
+
+    let file = fixture.catalog.stat(&root, &path).unwrap().id;
+    let readers = |fixture: &Fixture| {
+        ["bob", "root"].map(|user| fixture.catalog.plan_by_content_id(&caller(user), file, 0, 1, 1).is_ok())
+    };
+    assert_eq!(readers(&fixture), [false, true]);
+    fixture.change_version_ok("k", removal(version));
+    assert_eq!(readers(&fixture), [false, true], "in the trash, it is listed under its key");
+}
+
+#[test]
 fn restoring_a_snapshot_brings_back_a_deleted_bucket() {
     let mut fixture = bucket();
     let version = fixture.put_version("k", 1);

@@ -285,7 +285,7 @@ fn keys_are_forgotten_for_a_server_that_is_replaced_or_returns_without_a_certifi
     assert_eq!(rig.master.cx.access.signing_key(), None, "peer messages are not encrypted");
     rig.register_on(8, 1, 1, None);
     assert_eq!((keys(&mut rig, 8), table_size(&rig, "servers with keys")), (Vec::new(), 1));
-    skip(&mut rig, DEAD_AFTER);
+    rig.advance(DEAD_AFTER, &[]);
     rig.admit(Server { address: Address::new("cs2"), ..Server::new(9, 9) });
     assert_eq!(table_size(&rig, "servers with keys"), 0);
 }

@@ -12,7 +12,9 @@ fn ahead(catalog: &Catalog, ms: i64) -> WallClock {
 }
 
 fn signed(step: Option<Change>) -> Option<i64> {
-    let Change::StepClock { forward, by_ms } = step? else { panic!("a step of the clock") };
+    let (Change::StepClock { forward, by_ms } | Change::AdjustClock { forward, by_ms, .. }) = step? else {
+        panic!("a step of the clock")
+    };
     Some(if forward { by_ms as i64 } else { -(by_ms as i64) })
 }
 
@@ -93,4 +95,18 @@ fn follower_whose_clock_stepped_counts_the_time_since_it_applied_the_last_record
         assert!(wall.set(elected, ahead(catalog, by), None).is_none());
         signed(wall.compare_clock(elected, catalog))
     });
+}
+
+#[test]
+fn step_says_for_how_long_the_leader_has_watched_the_clock() {
+    let rig = Rig::new();
+    let catalog = rig.master.catalog();
+    let [elected, later] = [1_000, 6_000].map(|ms| Time::ZERO + Span::from_ms(ms));
+    let mut wall = Wall::new(ahead(catalog, -10_000));
+    let step = wall.compare_clock(elected, catalog);
+    assert_eq!(step, Some(Change::AdjustClock { forward: false, by_ms: 9_000, led_ms: 0 }));
+    let step = wall.set(later, ahead(catalog, 0), Some(catalog));
+    assert_eq!(step, Some(Change::AdjustClock { forward: true, by_ms: 10_000, led_ms: 5_000 }));
+    let downtime = Wall::new(ahead(catalog, 2 * HOUR)).compare_clock(Time::ZERO, catalog);
+    assert_eq!(downtime, Some(Change::StepClock { forward: true, by_ms: HOUR as u64 }));
 }

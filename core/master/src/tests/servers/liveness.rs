@@ -25,6 +25,17 @@ fn revived_server_counts_only_after_a_report_that_began_after_its_death() {
 }
 
 #[test]
+fn pause_of_the_master_does_not_count_as_the_silence_of_servers() {
+    let mut f = Fixture::new("aa", config());
+    f.run(HEARTBEAT);
+    f.node(2).is_running = false;
+    skip(&mut f.rig, 10 * DEAD_AFTER);
+    assert!(logged(&f.rig, "is dead").is_empty());
+    assert_eq!(f.time_until(|f| !server_status(f, 2).unwrap().live), Some(DEAD_AFTER - STEP));
+    assert_eq!(logged(&f.rig, "is dead").len(), 1);
+}
+
+#[test]
 fn replicas_of_a_dead_server_are_reindexed_in_steps_and_count_as_lost_meanwhile() {
     let mut f = Fixture::new("aaa", MasterConfig { step_budget: 2, ..config() });
     f.files(1_000, &[&[1, 2, 3][..]; 7]);

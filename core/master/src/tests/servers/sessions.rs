@@ -117,7 +117,7 @@ fn new_process_is_admitted_at_once_unless_the_old_one_may_be_running() {
     let rows: &[(&str, Event, _)] = &[
         ("connected", |_| {}, (false, 1)),
         ("disconnected", |f| f.stop(1), (true, 0)),
-        ("dead", |f| skip(&mut f.rig, DEAD_AFTER), (true, 0)),
+        ("dead", |f| f.rig.advance(DEAD_AFTER, &[]), (true, 0)),
     ];
     assert_events(rows, |event| {
         let mut f = Fixture::new("a", config());

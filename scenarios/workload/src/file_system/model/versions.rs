@@ -129,7 +129,10 @@ impl State {
     pub(in crate::file_system) fn look_up_id_to_read(&self, user: &Identity, path: &str) -> Allowed<Entry> {
         self.look_up_id(user, path).or_else(|refusal| {
             self.check_search(user, &self.key_path(path).ok_or(refusal)?)?;
-            self.entry(path).filter(|entry| !entry.node.is_directory()).ok_or(refusal)
+            // This includes the copies of a mirror or a restore, which no read follows.
+            self.entry(path)
+                .filter(|entry| !entry.node.is_directory() && !entry.node.was_linked)
+                .ok_or(refusal)
         })
     }
 

@@ -32,15 +32,15 @@ impl Origin {
     }
 
     /// Returns the period of a snapshot of a standby that publishes data from `upstream`.
-    pub(super) fn inherit(self, upstream: Origin) -> Option<Origin> {
-        (self.epoch == upstream.epoch).then_some(Origin { earliest: None, ..upstream })
+    pub(super) fn inherit(upstream: Origin) -> Origin {
+        Origin { earliest: None, ..upstream }
     }
 
     /// Returns the lags that a master may report between two readings of the clock.
-    pub(super) fn lags_ms(self, asked: LagClock, answered: LagClock) -> Option<RangeInclusive<u64>> {
+    pub(super) fn lags_ms(self, asked: LagClock, answered: LagClock) -> RangeInclusive<u64> {
         let min = asked.now.since(self.latest).as_ms().saturating_sub(CLOCK_TOLERANCE_MS);
-        let max = self.earliest.map(|earliest| answered.now.since(earliest).as_ms());
-        (answered.epoch == self.epoch)
-            .then(|| min..=max.map_or(u64::MAX, |max| max + max / 10 + MAX_EXCESS_MS))
+        let earliest = self.earliest.filter(|_| answered.epoch == self.epoch);
+        let max = earliest.map(|earliest| answered.now.since(earliest).as_ms());
+        min..=max.map_or(u64::MAX, |max| max + max / 10 + MAX_EXCESS_MS)
     }
 }

@@ -256,7 +256,7 @@ impl Workspace {
         let standby = self.state.standby(source);
         let origin = start.zip(self.environment.lag_clock()).and_then(|(start, now)| {
             match standby.and_then(|standby| self.cycles.get(&standby.published)) {
-                Some(upstream) => start.inherit(upstream.origin?),
+                Some(upstream) => upstream.origin.map(Origin::inherit),
                 None => Some(start.end(now, standby.is_some())),
             }
         });
@@ -367,7 +367,9 @@ impl Workspace {
         };
         let origin = self.cycles.get(&standby.published).and_then(|cycle| cycle.origin);
         let lags = origin.zip(asked_at).zip(self.environment.lag_clock());
-        let lags_ms = lags.and_then(|((origin, asked_at), now)| origin.lags_ms(asked_at, now));
+        let lags_ms = lags.map(|((origin, asked_at), now)| origin.lags_ms(asked_at, now));
+        // A master whose clock has stepped may report the age as unknown, with a lag beyond all bounds.
+        let lags_ms = lags_ms.map(|lags| if status.as_of.0 == 0 { *lags.start()..=u64::MAX } else { lags });
         if lags_ms.as_ref().is_some_and(|lags_ms| !lags_ms.contains(&status.lag_ms))
             || standby.is_unfilled != status.is_unfilled
         {
