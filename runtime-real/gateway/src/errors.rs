@@ -126,3 +126,17 @@ pub(crate) fn if_exists<T>(found: cairn_client::Result<T>) -> cairn_client::Resu
 pub(crate) fn is_denied(error: &ClientError) -> bool {
     matches!(error, ClientError::Master(MasterError::PermissionDenied { .. }))
 }
+
+/// Whether the error says nothing about the request's subject, so that a later attempt may succeed.
+pub(crate) fn is_transient(error: &ClientError) -> bool {
+    match error {
+        ClientError::Master(error) => is_outage(error) || matches!(error, MasterError::Busy(_)),
+        ClientError::Timeout(_) | ClientError::Closed => true,
+        _ => false,
+    }
+}
+
+/// Whether the error is `AccessDenied`.
+pub(crate) fn is_refusal(error: &S3Error) -> bool {
+    *error.code() == S3ErrorCode::AccessDenied
+}

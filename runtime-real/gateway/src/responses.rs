@@ -1,20 +1,17 @@
 //! Building blocks of S3 responses: object headers, owners, ACLs and pages of a bucket listing.
 
-use std::sync::LazyLock;
-
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
 use cairn_core_types::message::{MasterReply, MasterRequest};
 use cairn_core_types::page::EntryPage;
 use s3s::dto::*;
-use s3s::{S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3Response, S3Result, s3_error};
 
 use crate::access::User;
 use crate::errors::s3_error_for;
 use crate::metadata::{ObjectMetadata, etag, modified};
 use crate::objects::listing::{Directories, History, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_public_bucket};
-use crate::ttl_cache::TtlCache;
 
 /// The number of directory entries to read per request to the master.
 pub(crate) const PAGE: u32 = 1_000;
@@ -122,16 +119,19 @@ impl Encoding {
     }
 }
 
-/// Logs at most one line for each user in a few seconds.
-pub(crate) fn warn_of_omission(user: &str, directory: &str) {
-    static RECENT: LazyLock<TtlCache<()>> = LazyLock::new(TtlCache::default);
-    if RECENT.get(user).is_none() {
-        RECENT.put(user, ());
-        tracing::warn!("S3: a listing omits directories that {user:?} may not read, such as {directory:?}");
-    }
-}
-
 impl User {
+    /// Fails a listing that would lack a directory's keys. S3 has no partial success, and a tool that
+    /// synchronizes would delete its copies of those keys.
+    pub(crate) fn not_listable(&self, directory: &str) -> S3Error {
+        let folder = directory.get(self.root.bucket_of(directory).len() + 1..).unwrap_or_default();
+        s3_error!(
+            AccessDenied,
+            "this listing covers the folder \"{}/\", which you do not have permission to list: ask its owner \
+             for access, or use a prefix or the delimiter / to leave it out",
+            folder.escape_debug()
+        )
+    }
+
     /// Reads one page of a directory, without resolving links.
     pub(crate) async fn read_directory(
         &self,
@@ -145,11 +145,13 @@ impl User {
             Err(ClientError::Master(MasterError::NotFound(_) | MasterError::NotADirectory(_))) => {
                 Ok(EntryPage::EMPTY)
             }
-            // One private directory must not fail every listing of a shared bucket, and S3 has no partial
-            // success.
             Err(ClientError::Master(MasterError::PermissionDenied { .. })) => {
-                warn_of_omission(&self.name, directory);
-                Ok(EntryPage::EMPTY)
+                match self.stat(directory).await? {
+                    Some(status) if status.directory && status.length > 0 => {
+                        Err(self.not_listable(directory))
+                    }
+                    _ => Ok(EntryPage::EMPTY),
+                }
             }
             Ok(other) => Err(s3_error!(InternalError, "unexpected reply to List: {other:?}")),
             Err(error) => Err(s3_error_for(error, "")),
@@ -173,7 +175,7 @@ impl Directories for User {
         let EntryPage { mut entries, more } = self.read_directory(directory, after).await?;
         for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {
             let link = format!("{directory}/{}", entry.path);
-            if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await {
+            if let Some(target) = self.follow(self.root.bucket_of(directory), &link).await? {
                 let name = std::mem::replace(entry, target).path;
                 entry.path = name;
             }

@@ -14,7 +14,7 @@ use crate::checks::{bucket_tags, limit, tag_pairs};
 use crate::checksums::set_checksum;
 use crate::conditions::Conditions;
 use crate::encryption;
-use crate::errors::s3_error_for;
+use crate::errors::{is_refusal, s3_error_for};
 use crate::http::access_log::BareEtag;
 use crate::metadata::{self, etag, modified};
 use crate::names::is_bucket;
@@ -86,7 +86,11 @@ impl S3 for Store {
         let mut more = true;
         while more && buckets.len() <= max {
             let entries;
-            EntryPage { entries, more } = user.page(self.root.path(), after.as_deref()).await?;
+            EntryPage { entries, more } = match user.page(self.root.path(), after.as_deref()).await {
+                // Clients test a key with this call, and its buckets may be usable by name.
+                Err(error) if is_refusal(&error) => break,
+                page => page?,
+            };
             after = entries.last().map(|last| last.path.clone()).or(after);
             // Users see only the buckets that they can access.
             let shown = entries.into_iter().filter(|status| {
@@ -261,7 +265,7 @@ impl S3 for Store {
         }
         let policy = stamped(&req.extensions, req.input.bucket, req.input.policy)?;
         self.check_policy(&policy).await?;
-        self.configure(&req.extensions, |documents| documents.policy = Some(policy.clone())).await?;
+        self.set_policy(&req.extensions, Some(policy)).await?;
         respond(PutBucketPolicyOutput::default())
     }
 
@@ -269,7 +273,7 @@ impl S3 for Store {
         &self,
         req: S3Request<DeleteBucketPolicyInput>,
     ) -> ApiResult<DeleteBucketPolicyOutput> {
-        self.configure(&req.extensions, |documents| documents.policy = None).await?;
+        self.set_policy(&req.extensions, None).await?;
         respond(DeleteBucketPolicyOutput::default())
     }
 

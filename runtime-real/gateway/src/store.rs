@@ -20,7 +20,7 @@ use crate::checksums::StoredChecksum;
 use crate::conditions::Conditions;
 use crate::disconnects::{Abandoned, Change};
 use crate::encryption::Requirement;
-use crate::errors::{if_exists, is_denied, is_missing, s3_error_for};
+use crate::errors::{if_exists, is_denied, is_missing, is_transient, s3_error_for};
 use crate::ids;
 use crate::keys::Keys;
 use crate::metadata::ObjectMetadata;
@@ -141,7 +141,7 @@ impl User {
         };
         let status = match status.kind {
             FileKind::Regular => status,
-            FileKind::Link => self.follow(&object.bucket, &object.path).await.ok_or_else(missing)?,
+            FileKind::Link => self.follow(&object.bucket, &object.path).await?.ok_or_else(missing)?,
             _ => return Err(missing()),
         };
         let metadata = ObjectMetadata::of(&status);
@@ -152,12 +152,17 @@ impl User {
 
     /// Resolves a symbolic link to an object. A link that leaves its bucket is ignored, because the bucket
     /// may have other readers than the target. So is one to a key for which the request would be refused.
-    pub(crate) async fn follow(&self, bucket: &str, link: &str) -> Option<FileStatus> {
-        let found = self.cluster.stat_target(link).await.ok()?;
-        let key = found.path.strip_prefix(bucket)?.strip_prefix('/')?;
+    pub(crate) async fn follow(&self, bucket: &str, link: &str) -> S3Result<Option<FileStatus>> {
+        let found = match self.cluster.stat_target(link).await {
+            Ok(found) => found,
+            Err(error) if is_transient(&error) => return Err(s3_error_for(error, bucket)),
+            Err(_) => return Ok(None),
+        };
+        let key = found.path.strip_prefix(bucket).and_then(|rest| rest.strip_prefix('/'));
+        let Some(key) = key else { return Ok(None) };
         let is_history = is_reserved_key(key) && found.write_access.is_read_only;
         let is_object = found.kind == FileKind::Regular && !found.directory && !is_history;
-        (is_object && self.may_reach(key)).then_some(found)
+        Ok((is_object && self.may_reach(key)).then_some(found))
     }
 
     /// Like `find`, but requires read permission, because hashes and metadata reveal information about the

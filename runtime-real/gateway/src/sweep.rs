@@ -30,6 +30,8 @@ impl Store {
     pub(crate) async fn prepare(&self) -> cairn_client::Result<()> {
         self.keys.prepare().await?;
         self.buckets.remember_directory().await?;
+        // Stale reads need it while there is no leader to ask.
+        self.buckets.cluster_id().await?;
         let users = self.root.internal("users");
         if if_exists(self.cluster.stat(&users).await)?.is_some() {
             return Ok(());
@@ -99,6 +101,9 @@ impl Store {
 pub(crate) async fn sweep(store: Store, stop: CancellationToken) {
     let mut is_later_sweep = false;
     loop {
+        if let Err(error) = store.buckets.mark_all().await {
+            tracing::warn!("S3: cannot mark the buckets that have a policy: {error}");
+        }
         if let Err(error) = store.warn_of_mistakes().await {
             tracing::debug!("S3: cannot check the buckets' settings: {error}");
         }

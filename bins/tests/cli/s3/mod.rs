@@ -13,6 +13,7 @@ mod framings;
 mod http;
 mod https;
 mod lifecycle;
+mod missing_policies;
 mod objects;
 mod open_readers;
 mod operations;

@@ -66,3 +66,13 @@ fn metadata_is_limited_by_its_size_and_not_by_the_number_of_headers() {
     assert_eq!(ann.call("HEAD", "/site/a", &[], b"").head.matches("x-amz-meta-").count(), 400);
     assert_eq!(put(1000).code(), "400 MetadataTooLarge");
 }
+
+#[test]
+fn oddities_that_earlier_releases_accepted_are_still_served() {
+    let (_cluster, _gateway, ann) = start_with_bucket("site");
+    assert_eq!(super::forms::post_now(&ann, &[("key", "posted"), ("x-ignore-a\\", "b\\")]).code(), "204");
+    assert_eq!(ann.put("put", "x-amz-checksum-later: AAAA\r\n", b"text").0, 200);
+    assert_contains(&ann.call("GET", "/site?abac=1", &[], b"").text(), "<Key>posted</Key>");
+    assert_eq!(ann.call("GET", "/site/put?annotation=1", &[], b"").text(), "text");
+    assert_eq!(ann.code("GET", "/site?abac"), "501 NotImplemented");
+}

@@ -175,6 +175,7 @@ impl Stepped {
             let (bucket, entries) = tokio::join!(self.root.stat("/steps"), self.root.list("/steps").all());
             let bucket = bucket.ok()?;
             let paths = entries.unwrap().into_iter().map(|entry| format!("/steps/{}", entry.path));
+            self.root.set_xattr(bucket.node, super::missing_policies::MARK, None).await.unwrap();
             // The settings may be missing.
             join_all(paths.chain([format!("/.s3/buckets/{}", bucket.node.0)]).map(delete)).await;
             Some(bucket.mode)

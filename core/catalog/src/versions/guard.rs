@@ -13,7 +13,7 @@ use crate::tree::number::key;
 use cairn_core_types::error::MasterError;
 use cairn_core_types::id::FileId;
 use cairn_core_types::message::{
-    HISTORY_DIRECTORY, Identity, StandbyAction, fixed_metadata, is_reserved_key,
+    HISTORY_DIRECTORY, Identity, StandbyAction, Xattr, fixed_metadata, is_reserved_key,
 };
 use cairn_core_types::reached;
 
@@ -26,6 +26,7 @@ enum Effect {
     Harmless,
     /// It sets permissions or object metadata.
     Attributes,
+    /// It sets times, or an extended attribute of root's. Only a directory may get those.
     Times,
     /// It deletes the entry at a path.
     Deletion,
@@ -63,6 +64,7 @@ impl Effect {
             Change::SetModified { .. } | Change::SetAttributes { .. } | Change::SetAttributesNs { .. } => {
                 Effect::Times
             }
+            Change::SetXattr { name, .. } if name.starts_with(Xattr::TRUSTED) => Effect::Times,
             Change::Delete { .. } | Change::DeleteWithSnapshots { .. } | Change::Unlink { .. } => {
                 Effect::Deletion
             }

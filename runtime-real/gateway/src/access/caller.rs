@@ -49,6 +49,14 @@ impl From<Refusal> for S3Error {
     fn from(refusal: Refusal) -> S3Error {
         let reason = match refusal {
             Refusal::NoSuchBucket => return s3_error!(NoSuchBucket, "no such bucket"),
+            Refusal::PolicyMissing => {
+                return s3_error!(
+                    ServiceUnavailable,
+                    "this bucket's policy has a Deny and is missing here, because the bucket is a mirror or \
+                     a copy, or its settings were deleted: its owner or root must set the policy again \
+                     with PutBucketPolicy, or drop it with DeleteBucketPolicy unless this is a standby"
+                );
+            }
             Refusal::LacksRight(right) => {
                 return s3_error!(AccessDenied, "this access key does not have the right {}", right.name());
             }

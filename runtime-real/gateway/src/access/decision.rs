@@ -44,6 +44,8 @@ pub(crate) enum Refusal {
     LacksRight(Right),
     NoSuchBucket,
     DeniedByPolicy,
+    /// The bucket has a policy with a Deny, whose text this gateway does not have.
+    PolicyMissing,
     LacksPermission(Needs),
 }
 
@@ -87,6 +89,9 @@ pub(crate) fn decide(
         return Verdict::AsCaller;
     }
     let Some(bucket) = bucket else { return refuse(Refusal::NoSuchBucket) };
+    if bucket.settings.is_policy_missing && !(action.is_on_policy() && owns(requester, bucket)) {
+        return refuse(Refusal::PolicyMissing);
+    }
     let is_allowed = match evaluate_policy(requester, action, bucket, target, live_key.as_deref()) {
         // Otherwise one wrong policy would lock the bucket for good.
         Some(Effect::Deny) if action.is_on_policy() && owns(requester, bucket) => false,

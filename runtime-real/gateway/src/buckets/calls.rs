@@ -38,6 +38,12 @@ impl Store {
         self.buckets.update(directory, change).await
     }
 
+    /// Sets or deletes the policy of a request's bucket.
+    pub(crate) async fn set_policy(&self, request: &Extensions, policy: Option<Stamped>) -> S3Result<()> {
+        let directory = User::of(request)?.admitted_bucket()?.status.node;
+        self.buckets.set_policy(directory, policy).await
+    }
+
     /// Validates lifecycle rules, gives an id to those that lack one, and returns the document to store.
     pub(crate) async fn lifecycle_document(
         &self,

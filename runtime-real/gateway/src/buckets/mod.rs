@@ -3,12 +3,14 @@
 pub(crate) mod calls;
 pub(crate) mod cors;
 pub(crate) mod creating;
+mod marks;
 pub(crate) mod storage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_client::{ClientError, Cluster, FileId, FileStatus, Identity, MasterError};
+use tokio::sync::OnceCell;
 
 use crate::access::policy::Policy;
 use crate::lifecycle::rules::Rules;
@@ -34,6 +36,8 @@ pub(crate) struct Settings {
     pub(crate) cors: Option<CorsRules>,
     pub(crate) policy: Option<(Policy, Identity)>,
     pub(crate) lifecycle: Option<(Rules, Identity)>,
+    /// Whether the bucket has a policy with a Deny that is not among these settings.
+    pub(crate) is_policy_missing: bool,
 }
 
 impl Bucket {
@@ -52,6 +56,7 @@ pub(crate) struct Buckets {
     generation: Arc<AtomicU64>,
     /// The number of the settings directory when it was last seen, or 0.
     directory: Arc<AtomicU64>,
+    cluster_id: Arc<OnceCell<u64>>,
     statuses: TtlCache<(u64, Option<FileStatus>)>,
     settings: TtlCache<(u64, Arc<Settings>)>,
 }
@@ -64,6 +69,7 @@ impl Buckets {
             root,
             generation: Arc::default(),
             directory: Arc::default(),
+            cluster_id: Arc::default(),
             statuses: TtlCache::default(),
             settings: TtlCache::default(),
         }
@@ -74,6 +80,7 @@ impl Buckets {
         Buckets {
             generation: self.generation.clone(),
             directory: self.directory.clone(),
+            cluster_id: self.cluster_id.clone(),
             ..Buckets::new(cluster, self.root.clone())
         }
     }
@@ -134,8 +141,11 @@ impl Buckets {
         if let Some(settings) = self.get_current(&self.settings, &name) {
             return Ok(settings);
         }
-        let settings = Arc::new(self.load(directory).await?);
-        self.settings.put(&name, (generation, settings.clone()));
+        let settings = Arc::new(Box::pin(self.load(directory)).await?);
+        // Every gateway serves the bucket again as soon as its policy is back.
+        if !settings.is_policy_missing {
+            self.settings.put(&name, (generation, settings.clone()));
+        }
         Ok(settings)
     }
 }

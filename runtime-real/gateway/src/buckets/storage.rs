@@ -12,7 +12,9 @@ use s3s::{S3Result, s3_error};
 use serde::{Deserialize, Serialize};
 
 use super::cors::CorsRules;
+use super::marks::{Label, Mark, Purpose};
 use super::{Buckets, Settings};
+use crate::access::decision::Refusal;
 use crate::access::policy::Policy;
 use crate::errors::{if_exists, is_missing, s3_error_for};
 use crate::ids;
@@ -63,6 +65,23 @@ pub(crate) struct Stamped {
     pub(crate) groups: Vec<String>,
 }
 
+/// What the cluster holds of a bucket's settings.
+#[derive(Default)]
+pub(super) struct Stored {
+    pub(super) documents: Documents,
+    file: Option<(FileStatus, Label)>,
+    pub(super) mark: Option<Mark>,
+    is_policy_missing: bool,
+}
+
+impl Stored {
+    /// Returns the file, unless it belongs to a bucket of another cluster.
+    pub(super) fn own_file(&self) -> Option<(&FileStatus, Label)> {
+        let (file, label) = self.file.as_ref()?;
+        (*label != Label::OtherCluster).then_some((file, *label))
+    }
+}
+
 impl Stamped {
     fn identity(&self) -> Identity {
         Identity { user: self.owner.clone(), groups: self.groups.clone() }
@@ -95,6 +114,7 @@ impl Settings {
             policy: documents.policy.as_ref().map(policy).transpose()?,
             lifecycle: documents.lifecycle.as_ref().map(lifecycle).transpose()?,
             documents,
+            is_policy_missing: false,
         })
     }
 }
@@ -116,17 +136,30 @@ impl Buckets {
 
     /// Reads a bucket's settings, bypassing the cache.
     pub(crate) async fn load(&self, directory: FileId) -> cairn_client::Result<Settings> {
-        let (documents, _) = self.read(directory).await?;
-        Settings::new(documents).map_err(|error| unreadable(&self.path(directory), error))
+        let Stored { documents, is_policy_missing, .. } = self.read(directory).await?;
+        let settings = Settings::new(documents).map_err(|error| unreadable(&self.path(directory), error))?;
+        Ok(Settings { is_policy_missing, ..settings })
     }
 
-    /// Returns the documents, and the condition under which a new file replaces exactly these.
-    async fn read(&self, directory: FileId) -> cairn_client::Result<(Documents, Replaces)> {
+    pub(super) async fn read(&self, directory: FileId) -> cairn_client::Result<Stored> {
+        // A mark is written after its file, so in this order a new policy never seems to be missing.
+        let mark = self.mark_of(directory).await?;
+        let stored = self.read_file(directory).await?;
+        let is_policy_missing = match (&mark, stored.own_file()) {
+            (Some(mark), Some((file, _))) => {
+                !mark.is_met_by((self.cluster_id().await?, directory), file, &stored.documents)
+            }
+            (mark, _) => mark.is_some(),
+        };
+        Ok(Stored { mark, is_policy_missing, ..stored })
+    }
+
+    async fn read_file(&self, directory: FileId) -> cairn_client::Result<Stored> {
         let path = self.path(directory);
         for _ in 0..ATTEMPTS {
             let status = match self.cluster.stat(&path).await {
                 Err(ClientError::Master(MasterError::NotFound(missing))) if missing == path => {
-                    return Ok((Documents::default(), Replaces::Nothing));
+                    return Ok(Stored::default());
                 }
                 Err(error) if is_missing(&error) => {
                     if Box::pin(self.recreate_directory()).await? {
@@ -139,15 +172,19 @@ impl Buckets {
                 status => status?,
             };
             check_root_only(&path, &status).map_err(|error| unreadable(&path, error))?;
+            let Some(label) = if_exists(self.label_of(&status).await)? else { continue };
+            if label == Label::OtherCluster {
+                return Ok(Stored { file: Some((status, label)), ..Stored::default() });
+            }
             let text = if status.length == 0 {
-                status.notes.into_bytes().into()
+                status.notes.clone().into_bytes().into()
             } else {
                 let reader = if_exists(self.cluster.open(&path).await)?;
                 let Some(reader) = reader.filter(|reader| reader.id() == status.id) else { continue };
                 reader.read_at(0, MAX_BYTES).await?
             };
             let documents = serde_json::from_slice(&text).map_err(|error| unreadable(&path, error))?;
-            return Ok((documents, Replaces::File(status.id)));
+            return Ok(Stored { documents, file: Some((status, label)), ..Stored::default() });
         }
         Err(MasterError::Busy("the bucket's settings keep changing".into()).into())
     }
@@ -173,7 +210,10 @@ impl Buckets {
         if old.is_none_or(|old| old.names == 0)
             && if_exists(make_internal_directory(&self.cluster, &path, DIRECTORY_MODE).await)? == Some(true)
         {
-            tracing::warn!("S3: {path} was deleted, so no bucket has a policy or other settings any more");
+            tracing::warn!(
+                "S3: {path} was deleted, so no bucket has settings any more; those that had a Deny refuse \
+                 requests until their policy is set again"
+            );
             self.remember_directory().await?;
         }
         Ok(if_exists(self.cluster.stat(path).await)?.is_some())
@@ -185,14 +225,34 @@ impl Buckets {
         directory: FileId,
         change: impl Fn(&mut Documents) + Send,
     ) -> S3Result<()> {
+        Box::pin(self.update_for(Purpose::Other, directory, change)).await
+    }
+
+    /// Sets or deletes a bucket's policy, also one that is missing.
+    pub(crate) async fn set_policy(&self, directory: FileId, policy: Option<Stamped>) -> S3Result<()> {
+        let change = move |documents: &mut Documents| documents.policy.clone_from(&policy);
+        Box::pin(self.update_for(Purpose::Policy, directory, change)).await
+    }
+
+    async fn update_for(
+        &self,
+        purpose: Purpose,
+        directory: FileId,
+        change: impl Fn(&mut Documents) + Send,
+    ) -> S3Result<()> {
         if directory == FileId::default() {
             return Err(s3_error!(NotImplemented, "bucket settings need newer masters: upgrade them first"));
         }
         let path = self.path(directory);
         let to_s3_error = |error| s3_error_for(error, "");
         for _ in 0..ATTEMPTS {
-            let (old, replaces) = self.read(directory).await.map_err(to_s3_error)?;
-            let mut documents = old.clone();
+            let old = self.read(directory).await.map_err(to_s3_error)?;
+            // The request was admitted with cached settings. A new file would pass for the missing one.
+            if old.is_policy_missing && purpose != Purpose::Policy {
+                return Err(Refusal::PolicyMissing.into());
+            }
+            let replaces = old.file.as_ref().map_or(Replaces::Nothing, |(file, _)| Replaces::File(file.id));
+            let mut documents = old.documents.clone();
             change(&mut documents);
             let text = serde_json::to_string(&documents).unwrap_or_default();
             if text.len() > MAX_BYTES {
@@ -201,12 +261,14 @@ impl Buckets {
                     "a bucket's settings can have at most {MAX_BYTES} bytes"
                 ));
             }
-            let has_new_rules = documents.lifecycle.is_some() && old.lifecycle.is_none();
-            let written = if documents == old {
-                Ok(())
+            let has_new_rules = documents.lifecycle.is_some() && old.documents.lifecycle.is_none();
+            let written = if documents == old.documents && !old.is_policy_missing {
+                Ok(old)
             } else {
-                Settings::new(documents)?;
-                self.write(&format!("{path}.{}", ids::random_name()?), &path, replaces, text).await
+                Settings::new(documents.clone())?;
+                let file =
+                    self.write(&format!("{path}.{}", ids::random_name()?), &path, replaces, text).await;
+                file.map(|file| Stored { documents, file: Some((file, Label::Absent)), ..old })
             };
             self.invalidate();
             if written.is_ok() && has_new_rules {
@@ -216,7 +278,8 @@ impl Buckets {
             match written {
                 // Another request changed one of the settings.
                 Err(ClientError::Master(MasterError::Changed(_) | MasterError::AlreadyExists(_))) => {}
-                written => return written.map_err(to_s3_error),
+                Err(error) => return Err(to_s3_error(error)),
+                Ok(stored) => return self.mark(directory, &stored, purpose).await.map_err(to_s3_error),
             }
         }
         Err(s3_error!(SlowDown, "other requests keep changing the bucket's settings; retry later"))
@@ -228,7 +291,7 @@ impl Buckets {
         path: &str,
         replaces: Replaces,
         mut text: String,
-    ) -> cairn_client::Result<()> {
+    ) -> cairn_client::Result<FileStatus> {
         let mut file = self.cluster.create(temporary).mode(FILE_MODE).await?;
         if text.len() > MAX_OBJECT_METADATA_BYTES {
             file.write_bytes(std::mem::take(&mut text).into()).await?;
@@ -238,7 +301,7 @@ impl Buckets {
         if published.is_err() {
             let _ = purge(&self.cluster, temporary, PurgeScope::Entry).await;
         }
-        published.map(drop)
+        published
     }
 
     /// Removes the files of a bucket that was deleted. If that fails, a later sweep does.

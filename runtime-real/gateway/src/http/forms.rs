@@ -169,7 +169,11 @@ impl RewrittenForm {
     fn new(fields: &[(String, String)]) -> S3Result<RewrittenForm> {
         // A random boundary, which no client can have put into a field.
         let boundary = random_name()?.to_ascii_lowercase();
-        let begin = |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"");
+        let begin = |name: &str| {
+            // To `s3s`, a final backslash escapes the closing quote. It reads a bare name up to a semicolon.
+            let quote = if name.ends_with('\\') && !name.contains([';', '"']) { "" } else { "\"" };
+            format!("--{boundary}\r\nContent-Disposition: form-data; name={quote}{name}{quote}")
+        };
         let fields = fields.iter().map(|(name, value)| format!("{}\r\n\r\n{value}\r\n", begin(name)));
         // `s3s` substitutes the file's name in the key once more, which this name makes harmless.
         let file = begin("file") + "; filename=\"${filename}\"\r\n\r\n";

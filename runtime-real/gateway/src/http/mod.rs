@@ -250,6 +250,7 @@ impl Frontend {
     async fn validate(&self, head: &mut Parts, peer: SocketAddr, body: Body) -> S3Result<Body> {
         let path = self.hosts.path(head);
         let query = unsupported::check(head, &path)?;
+        signed::tolerate_faults(head, &query);
         signed::check(head, &query)?;
         let source = Source::of(peer.ip(), head, &self.trusted_proxies)?;
         head.extensions.insert(source);

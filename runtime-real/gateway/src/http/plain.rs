@@ -15,10 +15,14 @@ use super::chunks::FramingError;
 use super::unsupported::{QueryHeaders, without_signature};
 use super::xml;
 use crate::body::Content;
+use crate::checks::decoded;
 use crate::errors::broken_body;
 use crate::{conditions, object_headers};
 
 const DECODED_LENGTH: &str = "x-amz-decoded-content-length";
+/// Parameters that the gateway does not know, but that select an operation in `s3s`. They get this far only on
+/// a read and with a value, where unknown parameters are ignored.
+const IGNORED_PARAMS: [&str; 3] = ["abac", "annotation", "metadataConfiguration"];
 
 /// The access key with which a request was signed.
 #[derive(Clone)]
@@ -36,9 +40,12 @@ fn range(headers: &HeaderMap) -> Option<HeaderValue> {
     Range::parse(&text).ok().and_then(|_| text.parse().ok())
 }
 
-/// Builds the URI without the signature parameters of a presigned URL.
+/// Builds the URI without the signature parameters of a presigned URL, and without [`IGNORED_PARAMS`].
 fn unsigned(path: &str, query: &str) -> S3Result<Uri> {
-    let address = format!("{path}?{}", without_signature(query));
+    let is_kept =
+        |pair: &&str| !IGNORED_PARAMS.contains(&&*decoded(pair.split('=').next().unwrap_or_default()));
+    let query = without_signature(query).split('&').filter(is_kept).collect::<Vec<_>>().join("&");
+    let address = format!("{path}?{query}");
     address.parse().map_err(|_| s3_error!(InvalidURI, "the request URI is invalid"))
 }
 

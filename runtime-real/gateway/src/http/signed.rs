@@ -1,6 +1,7 @@
 //! Checks what a signature covers. `s3s` verifies that it is correct, but reports these problems with other
 //! errors than S3.
 
+use axum::http::HeaderValue;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use s3s::{S3Result, s3_error};
@@ -38,6 +39,45 @@ pub(super) const UNSIGNED_ALLOWED: [&str; 23] = [
     "x-amz-user-agent",
 ];
 
+/// Returns the list of signed headers in an `Authorization` header.
+fn listed_in(authorization: &str) -> Option<&str> {
+    authorization.split_once("SignedHeaders=")?.1.split([',', ' ']).next()
+}
+
+/// Corrects two harmless faults that earlier releases accepted and `s3s` rejects. The signature covers neither
+/// change, so the sender could have made both.
+pub(super) fn tolerate_faults(request: &mut Parts, query: &Query) {
+    let headers = &mut request.headers;
+    let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let authorization = authorization.unwrap_or_default().to_owned();
+    let in_header = listed_in(&authorization);
+    // The list may be out of order, or name headers that were neither sent nor signed.
+    if let Some(listed) = in_header {
+        let mut names: Vec<_> =
+            listed.split(';').filter(|name| *name == "host" || headers.contains_key(*name)).collect();
+        names.sort_unstable();
+        let [old, new] = [listed, &names.join(";")].map(|names| format!("SignedHeaders={names}"));
+        // Several such headers must still be rejected.
+        if old != new
+            && headers.get_all(AUTHORIZATION).iter().count() == 1
+            && let Ok(value) = HeaderValue::from_str(&authorization.replacen(&old, &new, 1))
+        {
+            headers.insert(AUTHORIZATION, value);
+        }
+    }
+    // The gateway ignores a checksum header that it does not know, so an unsigned one can go.
+    let in_query = query.iter().find(|(name, _)| name == "X-Amz-SignedHeaders").map(|(_, names)| &**names);
+    let is_listed =
+        |name: &str| in_header.into_iter().chain(in_query).any(|names| names.split(';').any(|it| it == name));
+    let is_dropped = |name: &str| {
+        name.starts_with("x-amz-checksum-") && !UNSIGNED_ALLOWED.contains(&name) && !is_listed(name)
+    };
+    let dropped: Vec<_> = headers.keys().filter(|name| is_dropped(name.as_str())).cloned().collect();
+    for name in dropped {
+        headers.remove(name);
+    }
+}
+
 /// Rejects a signature that uses version 2, is valid for too long, or omits a header that changes the meaning
 /// of the request. The signature itself is verified later.
 pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
@@ -60,8 +100,7 @@ pub(super) fn check(request: &Parts, query: &Query) -> S3Result<()> {
         }
         value("X-Amz-SignedHeaders")
     } else if let Some(text) = authorization {
-        let after = text.split_once("SignedHeaders=").map(|(_, after)| after);
-        after.map(|after| after.split([',', ' ']).next().unwrap_or_default())
+        listed_in(text)
     } else if let Some((name, _)) = query.iter().find(|(name, _)| name.starts_with("response-")) {
         // Otherwise any client could make an object in a public bucket be served as a web page or a program.
         return Err(s3_error!(InvalidRequest, "{name:?} in the query needs a signed request"));
@@ -88,6 +127,19 @@ mod tests {
         let request = crate::tests::request("GET", target, headers);
         let query = crate::checks::pairs(request.uri.query().unwrap_or_default());
         check(&request, &query).err().map(|error| error.code().clone())
+    }
+
+    #[test]
+    fn list_of_signed_headers_is_sorted_and_names_only_those_that_were_sent() {
+        let text = |names| format!("AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders={names}, Signature=c");
+        let sent = text("x-amz-date;range;x-amz-checksum-signed;host");
+        let others = ["x-amz-date", "x-amz-checksum-signed", "x-amz-checksum-new", "x-amz-acl"];
+        let mut headers = others.map(|name| (name, "a")).to_vec();
+        headers.push(("authorization", &sent));
+        let mut request = crate::tests::request("GET", "/b/k", &headers);
+        tolerate_faults(&mut request, &Query::new());
+        assert_eq!(request.headers[AUTHORIZATION], text("host;x-amz-checksum-signed;x-amz-date"));
+        assert_eq!(others.map(|name| request.headers.contains_key(name)), [true, true, false, true]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use cairn_client::{FileKind, FileStatus, VersionId};
 use cairn_core_types::page::EntryPage;
 use s3s::S3Result;
 
+use crate::errors::is_refusal;
 use crate::metadata::ObjectMetadata;
 use crate::names::{SNAPSHOTS, can_begin_keys, is_in_history};
 use crate::versions::listing::OLDEST;
@@ -137,7 +138,14 @@ pub(crate) async fn list(
     }
     walk.enter(start.to_owned()).await?;
     let mut scanned = 0;
-    while let Some((key, status)) = walk.next().await? {
+    loop {
+        let (key, status) = match walk.next().await {
+            Ok(Some(next)) => next,
+            Ok(None) => return Ok((found, None)),
+            // This page is complete. The error belongs to the next one.
+            Err(error) if is_refusal(&error) && found.len() == query.limit => break,
+            Err(error) => return Err(error),
+        };
         scanned += 1;
         let common = query.common(&key);
         let is_listed =
@@ -150,15 +158,15 @@ pub(crate) async fn list(
             continue;
         }
         if found.len() == query.limit {
-            let last = found.last().map(|last| last.key().to_owned());
-            return Ok((found, last));
+            break;
         }
         found.push(match common {
             Some(common) => Listed::Common(common.to_owned()),
             None => Listed::Object(key, Box::new(status)),
         });
     }
-    Ok((found, None))
+    let last = found.last().map(|last| last.key().to_owned());
+    Ok((found, last))
 }
 
 impl ListQuery {

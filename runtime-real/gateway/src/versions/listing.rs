@@ -12,13 +12,13 @@ use s3s::{S3Request, S3Response, S3Result, s3_error};
 use super::version_of;
 use crate::access::User;
 use crate::checks::limit;
-use crate::errors::s3_error_for;
+use crate::errors::{is_refusal, s3_error_for};
 use crate::http::access_log::MoreElements;
 use crate::metadata::{etag, modified_precisely};
 use crate::names::{SNAPSHOTS, is_in_snapshot};
 use crate::objects::listing::{Directories, History, ListQuery, Listed, MAX_KEYS_SCANNED, Position, list};
 use crate::permissions::READ;
-use crate::responses::{ApiResult, Encoding, PAGE, bytes, owner, warn_of_omission};
+use crate::responses::{ApiResult, Encoding, PAGE, bytes, owner};
 
 /// The lowest id. Only a file from before the bucket's versioning can follow it.
 pub(crate) const OLDEST: VersionId = VersionId(1);
@@ -80,14 +80,13 @@ impl<'a> WithHistory<'a> {
         };
         let (visible, reply) = tokio::join!(self.visible(directory), self.user.gateway.master(request));
         let visible = visible?;
-        if visible == Visible::Nothing {
-            warn_of_omission(&self.user.name, directory);
-            return Ok((Vec::new(), None));
-        }
         let reply = reply.map_err(|error| s3_error_for(error, self.bucket))?;
         let MasterReply::Entries { mut entries, more } = reply else {
             return Err(s3_error!(InternalError, "unexpected reply to ListVersions: {reply:?}"));
         };
+        if visible == Visible::Nothing && !entries.is_empty() {
+            return Err(self.user.not_listable(directory));
+        }
         let next = entries.last().filter(|_| more).map(|last| Position {
             name: Some(last.path.clone()),
             version: (!last.directory).then(|| VersionId(version_of(last).sequence)),
@@ -134,7 +133,11 @@ impl Directories for WithHistory<'_> {
         }
         let Some((parent, name)) = path.rsplit_once('/') else { return Ok(None) };
         let after = Position { name: Some(name.to_owned()), version: Some(OLDEST) };
-        let (entries, _) = self.read(parent, &after, 2).await?;
+        let (entries, _) = match self.read(parent, &after, 2).await {
+            // The listing fails later if it has to read the parent.
+            Err(error) if is_refusal(&error) => return Ok(None),
+            page => page?,
+        };
         Ok(entries.into_iter().find(|entry| entry.directory && entry.path == name))
     }
 }
@@ -220,6 +223,8 @@ pub(crate) async fn list_versions(
             return Err(s3_error!(InvalidArgument, "a version-id-marker needs a key-marker"));
         }
         output.version_id_marker = Some(marker);
+        // As a marker, `OLDEST` stands for the version from before versioning, which is its key's last.
+        let after = after.filter(|after| *after != OLDEST);
         let query = ListQuery { history: History::Listed { after }, ..query };
         let bucket = user.root.bucket(&input.bucket);
         let directories = WithHistory::new(&user, &bucket, &query);
@@ -227,7 +232,9 @@ pub(crate) async fn list_versions(
         if let Some(Listed::Object(key, status)) = listed.last()
             && Some(key) == next.as_ref()
         {
-            output.next_version_id_marker = Some(version_of(status).id().to_string());
+            // The id `null` would not do: that version may be gone by the next page, or replaced by a newer one.
+            let position = VersionId(version_of(status).sequence).max(OLDEST);
+            output.next_version_id_marker = Some(position.to_string());
         }
         let common = output.common_prefixes.insert(Vec::new());
         for listed in listed {

@@ -111,3 +111,25 @@ fn key_with_more_versions_than_a_page_hides_no_neighbor() {
     let after = entries_in(&ann.team("GET", "?versions&key-marker=a", &[], "").text());
     assert_eq!(Vec::from_iter(after.into_iter().map(|entry| entry.id)), [beside, below]);
 }
+
+#[test]
+fn page_continues_after_a_null_version_that_is_gone() {
+    let (_cluster, _gateway, ann) = start_with_bucket("team");
+    ann.put_all(&["a"]);
+    assert_eq!(ann.set_versioning("Enabled"), "200");
+    let oldest = ann.store("b", "");
+    assert_eq!(ann.set_versioning("Suspended"), "200");
+    ann.mark("b");
+    assert_eq!(ann.set_versioning("Enabled"), "200");
+    let [a, b] = ["a", "b"].map(|key| ann.store(key, ""));
+    let mut markers = String::new();
+    for (key, newer) in [("a", a), ("b", b)] {
+        let page = ann.team("GET", &format!("?versions&max-keys=2{markers}"), &[], "").text();
+        assert_eq!(Vec::from_iter(entries_in(&page).into_iter().map(|entry| entry.id)), [&*newer, "null"]);
+        assert_eq!(ann.version("DELETE", key, "null").status, 204);
+        let id = element(&page, "NextVersionIdMarker").unwrap();
+        markers = format!("&key-marker={key}&version-id-marker={id}");
+    }
+    let page = ann.team("GET", &format!("?versions{markers}"), &[], "").text();
+    assert_eq!(Vec::from_iter(entries_in(&page).into_iter().map(|entry| entry.id)), [oldest]);
+}

@@ -82,6 +82,21 @@ fn root_cannot_alter_or_hide_a_version() {
 }
 
 #[test]
+fn root_sets_trusted_attributes_on_a_bucket_but_not_on_a_version() {
+    let mut fixture = locked_bucket();
+    fixture.put_version("k", 1);
+    let [on_bucket, on_version] = ["/b", "/b/k"].map(|path| Change::SetXattr {
+        identity: caller("root"),
+        file: fixture.id_of(path),
+        name: "trusted.a".into(),
+        value: Some(Vec::new()),
+        exists: None,
+    });
+    fixture.ok(on_bucket);
+    fixture.refused_for("only S3 requests", on_version);
+}
+
+#[test]
 fn other_names_of_a_file_can_move_but_cannot_change_it() {
     let mut fixture = Fixture::with_directories(&["/b", "/staging"]);
     fixture.put("ann", "/staging/shared", 1, false);

@@ -15,6 +15,10 @@ impl Policy {
         (1..).zip(&self.statements).filter(|(_, statement)| statement.effect == Effect::Deny)
     }
 
+    pub(crate) fn has_deny(&self) -> bool {
+        self.denials().next().is_some()
+    }
+
     /// Returns the users that Deny statements name.
     pub(crate) fn denied_users(&self) -> BTreeSet<&String> {
         self.denials().flat_map(|(_, statement)| statement.users.iter().flatten()).collect()
