@@ -41,7 +41,6 @@ impl Catalog {
         if let Change::AdjustClock { forward, by_ms, led_ms } = command.change {
             self.step_standby_clocks(forward, by_ms, UnixMs(command.at.0.saturating_sub(led_ms)));
         }
-        self.skip_unmeasured_time(command);
         // A term's first record has no time, and the new leader must compare its clock with that of the last.
         if !matches!(command.change, Change::Lead { .. }) {
             self.latest = command.at;

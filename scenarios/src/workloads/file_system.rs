@@ -39,7 +39,6 @@ pub(crate) struct SimEnvironment {
     /// Whether monotonic clocks jump too, and not only wall clocks.
     has_jumps: bool,
     has_drift: bool,
-    first_leadership: u64,
     /// The libraries stamp their requests with nanoseconds, as a mount does.
     has_precise_clocks: bool,
     allows_write_back: bool,
@@ -91,7 +90,6 @@ impl SimEnvironment {
             has_steady_clocks,
             has_jumps: faults().any(|fault| matches!(fault, Fault::Jump { .. })),
             has_drift: faults().any(|fault| matches!(fault, Fault::Drift { .. })),
-            first_leadership: leadership(cluster),
             has_precise_clocks: plan.seed.is_multiple_of(2),
             allows_write_back: plan.allows_write_back() && has_steady_clocks,
             classes: faults().filter_map(class_of).collect(),
@@ -245,8 +243,6 @@ impl Environment for SimEnvironment {
         let accuracy = match () {
             () if self.cluster.has_stepped_wall_clocks() => Accuracy::Stepped,
             () if self.has_drift || !self.has_steady_clocks => Accuracy::Close,
-            // A retention does not count the time between two leaders.
-            () if leadership(&self.cluster) != self.first_leadership => Accuracy::Close,
             () => Accuracy::Exact,
         };
         WallTime { now: UnixMs(WALL_START_MS + self.cluster.world.now().since(Time(0)).as_ms()), accuracy }

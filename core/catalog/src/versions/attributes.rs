@@ -12,8 +12,8 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, ObjectVersion, VersionId, Versioning};
 use cairn_core_types::time::UnixMs;
 
-/// The end of a version's retention on the clock of retentions. It means nothing in another cluster, so no
-/// client sees it.
+/// The end of a version's retention on the trash clock. It means nothing in another cluster, so no client sees
+/// it.
 pub(crate) const DEADLINE_XATTR: &str = "cairn.deadline";
 
 impl Namespace {
@@ -89,7 +89,7 @@ impl Catalog {
             None => self.namespace.metadata.remove(&key),
         };
         let retention = version.and_then(|version| version.lock.retention);
-        self.store_deadline(file, retention.map(|retention| self.retention_time(retention.until)));
+        self.store_deadline(file, retention.map(|retention| self.trash.time(retention.until)));
         self.namespace.journal.note(file, NodeChange::AttributesSet);
     }
 

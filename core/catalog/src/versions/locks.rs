@@ -4,7 +4,6 @@ use alloc::format;
 
 use super::history::{Key, Stored};
 use crate::Catalog;
-use crate::command::{Change, Command};
 use cairn_core_types::error::{MasterError, Reason};
 use cairn_core_types::message::{ObjectLock, ObjectVersion, Retention, RetentionMode, Versioning};
 use cairn_core_types::reached;
@@ -66,37 +65,12 @@ fn locked(detail: &str) -> MasterError {
 }
 
 impl Catalog {
-    /// Converts a wall-clock time to the clock of retentions: the trash clock, without the time between leaders.
-    pub(super) fn retention_time(&self, at: UnixMs) -> UnixMs {
-        UnixMs(self.trash.time(at).0.saturating_sub(self.buckets.unmeasured_ms))
-    }
-
-    /// Keeps the time before a leader's first record from counting towards retentions. Only the wall clock
-    /// measures it, so restarts with a clock that is ahead would add up and end them early.
-    pub(crate) fn skip_unmeasured_time(&mut self, command: &Command) {
-        let at = command.at.0;
-        let before_step = match command.change {
-            _ if !self.buckets.is_used() => return,
-            Change::Start {} | Change::Accept { .. } => at,
-            Change::StepClock { forward, by_ms } | Change::AdjustClock { forward, by_ms, led_ms: 0 } => {
-                if forward {
-                    at.saturating_sub(by_ms)
-                } else {
-                    at.saturating_add(by_ms)
-                }
-            }
-            _ => return,
-        };
-        let skipped_ms = before_step.saturating_sub(self.latest.0);
-        self.buckets.unmeasured_ms = self.buckets.unmeasured_ms.saturating_add(skipped_ms);
-    }
-
     /// Returns the retention of a version, if it has not ended and the request cannot ignore it.
     fn binding_retention(&self, stored: Stored, bypass: Bypass, at: UnixMs) -> Option<Retention> {
         let retention = stored.version.lock.retention?;
         let is_bypassed = bypass == Bypass::Governance && retention.mode == RetentionMode::Governance;
         let is_running =
-            at < retention.until || self.namespace.deadline_of(stored.entry) > Some(self.retention_time(at));
+            at < retention.until || self.namespace.deadline_of(stored.entry) > Some(self.trash.time(at));
         (is_running && !is_bypassed).then_some(retention)
     }
 
@@ -157,7 +131,7 @@ impl Catalog {
         let old_deadline = self.namespace.deadline_of(stored.entry).filter(|_| binding.is_some());
         let lock = ObjectLock { retention, ..stored.version.lock };
         self.store_version(stored.entry, Some(ObjectVersion { lock, ..stored.version }));
-        // After the wall clock has jumped ahead, a later date can be an earlier retention time.
+        // After the wall clock has jumped ahead, a later date can be an earlier time on the trash clock.
         self.store_deadline(stored.entry, self.namespace.deadline_of(stored.entry).max(old_deadline));
         Ok(())
     }

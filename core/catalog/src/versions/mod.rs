@@ -39,8 +39,6 @@ const MAX_BUCKETS: usize = 100_000;
 pub(crate) struct Buckets {
     directories: BTreeSet<FileId>,
     last_sequence: u64,
-    /// By how much the clock of retentions is behind the trash clock.
-    unmeasured_ms: u64,
 }
 
 impl Buckets {

@@ -80,27 +80,6 @@ fn a_clock_that_jumps_ahead_unlocks_nothing() {
 }
 
 #[test]
-fn restarts_with_the_clock_ahead_take_nothing_off_a_retention() {
-    const HOUR: u64 = crate::MAX_DOWNTIME_MS;
-    for logged_step_ms in [0, DAY] {
-        let mut fixture = locked_bucket();
-        let version = fixture.put_version("k", 1);
-        for _ in 0..25 {
-            fixture.now += HOUR + logged_step_ms;
-            if logged_step_ms > 0 {
-                fixture.ok(Change::StepClock { forward: true, by_ms: logged_step_ms });
-            }
-            fixture.ok(Change::Start {});
-        }
-        fixture.catalog = fixture.checkpointed();
-        fixture.now += DAY - 1_000;
-        assert_eq!(reason_of(fixture.change_key("root", "k", removal(version))), LOCKED);
-        fixture.now += 1_000;
-        fixture.change_version_ok("k", removal(version));
-    }
-}
-
-#[test]
 fn object_lock_is_permanent_and_its_retentions_are_bounded() {
     let mut fixture = bucket();
     let held = fixture.staged("k", 1, Some(ObjectLock { retention: None, has_legal_hold: true }));
