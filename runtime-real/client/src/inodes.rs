@@ -11,10 +11,14 @@ const MAX_HOLDS: usize = 1_000;
 impl Cluster {
     /// Gives the file with this [`FileStatus::node`] another name, which must not exist.
     pub async fn hard_link(&self, file: FileId, to: impl Into<String>) -> Result<FileStatus> {
-        match self.change_names(MasterRequest::Link { file, to: to.into() }).await? {
-            MasterReply::Status(status) => Ok(status),
-            other => unreachable!("unexpected response to Link: {other:?}"),
+        let to = to.into();
+        // If this fails, the link reports the reason.
+        let source = self.file_status(MasterRequest::StatFile { file }).await;
+        let linked = self.file_status(MasterRequest::Link { file, to: to.clone() }).await?;
+        if let Ok(source) = source {
+            self.wait_if_left_scratch(&source, &to).await?;
         }
+        Ok(linked)
     }
 
     /// Atomically swaps two existing files or directories.

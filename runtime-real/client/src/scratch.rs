@@ -57,36 +57,40 @@ impl Cluster {
         }
     }
 
-    /// Sends a request that gives files new names, and waits until what it takes out of `scratch` is on disk.
+    /// Sends a request that renames files, and waits until what it takes out of `scratch` is on disk.
     #[doc(hidden)]
     pub fn change_names(&self, request: MasterRequest) -> Boxed<'_, MasterReply> {
-        let stat = |path: &String| MasterRequest::Stat { path: path.clone() };
         let moves = match &request {
             MasterRequest::Rename { from, to, .. } | MasterRequest::Move { from, to, .. } => {
-                vec![(stat(from), to.clone())]
+                vec![(from.clone(), to.clone())]
             }
-            MasterRequest::Link { file, to } => vec![(MasterRequest::StatFile { file: *file }, to.clone())],
             MasterRequest::Exchange { first, second } => {
-                vec![(stat(first), second.clone()), (stat(second), first.clone())]
+                vec![(first.clone(), second.clone()), (second.clone(), first.clone())]
             }
             _ => Vec::new(),
         };
-        Box::pin(async move {
-            // The sources' classes are requested just ahead of the change, which does not wait for them.
-            let source = |index: usize| {
-                let stat = moves.get(index).map(|(stat, _)| stat.clone());
-                async move { self.file_status(stat?).await.ok() }
-            };
-            let (first, second, reply) = tokio::join!(biased; source(0), source(1), self.master(request));
-            let reply = reply?;
-            for (source, (_, to)) in [first, second].into_iter().zip(&moves) {
-                match source {
-                    Some(source) => self.wait_if_left_scratch(&source, to).await?,
-                    // The change has overtaken the other request.
-                    None => self.wait_unless_scratch(to).await?,
+        // A class that is set on the source itself moves with it, so only its directory's class matters. The
+        // change does not affect that, so it need not wait for the answer.
+        let targets_to_await = async move {
+            let mut targets = Vec::new();
+            for (from, to) in moves.into_iter().filter(|(from, to)| parent(from) != parent(to)) {
+                if self.stat(parent(&from)).await.ok().is_none_or(|status| status.pack_key.is_scratch()) {
+                    targets.push(to);
                 }
+            }
+            targets
+        };
+        Box::pin(async move {
+            let (reply, targets) = tokio::join!(self.master(request), targets_to_await);
+            let reply = reply?;
+            for target in targets {
+                self.wait_unless_scratch(&target).await?;
             }
             Ok(reply)
         })
     }
+}
+
+fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| !parent.is_empty()).unwrap_or("/")
 }

@@ -8,6 +8,7 @@ use anyhow::Result;
 use cairn_common::exit::{Exit, exit_of_client_error, usage};
 use cairn_common::output::{self, Output};
 use cairn_common::text::escaped;
+use cairn_core::master::catalog::UNKNOWN_LAG_MS;
 use cairn_node::membership::Membership;
 use indicatif::HumanDuration;
 use runtime_real::client::{
@@ -137,8 +138,15 @@ fn progress_text(progress: &MirrorProgress) -> String {
     format!("{entries} entries, {}, at .{}", output::size(*bytes), escaped(finished_path))
 }
 
-fn lag(standby: &StandbyStatus) -> HumanDuration {
-    HumanDuration(Duration::from_millis(standby.lag_ms))
+fn lag(standby: &StandbyStatus) -> String {
+    if standby.lag_ms >= UNKNOWN_LAG_MS {
+        return "unknown".into();
+    }
+    HumanDuration(Duration::from_millis(standby.lag_ms)).to_string()
+}
+
+fn as_of(standby: &StandbyStatus) -> String {
+    if standby.lag_ms >= UNKNOWN_LAG_MS { "an unknown time".into() } else { output::time(standby.as_of) }
 }
 
 fn standby_json(standby: &StandbyStatus) -> Value {
@@ -177,8 +185,8 @@ async fn status(cluster: &Cluster, out: Output) -> Result<()> {
         vec![
             escaped(&standby.path).into_owned(),
             standby.directory.0.to_string(),
-            if standby.is_unfilled { "never filled".into() } else { output::time(standby.as_of) },
-            lag(standby).to_string(),
+            if standby.is_unfilled { "never filled".into() } else { as_of(standby) },
+            lag(standby),
             escaped(&standby.published).into_owned(),
             standby.cycle.as_ref().map_or_else(|| "-".into(), |cycle| progress_text(&cycle.progress)),
         ]
@@ -205,11 +213,12 @@ async fn promote(cluster: &Cluster, out: Output, path: &str, force: bool) -> Res
         ));
         out.print_text(&format!("{} is now writable", escaped(path)))?;
     } else {
+        let age =
+            if standby.lag_ms < UNKNOWN_LAG_MS { format!("{} ago, ", lag(&standby)) } else { String::new() };
         out.print_text(&format!(
-            "{} is now writable, with the state of {} ({} ago, snapshot {}){}",
+            "{} is now writable, with the state of {} ({age}snapshot {}){}",
             escaped(path),
-            output::time(standby.as_of),
-            lag(&standby),
+            as_of(&standby),
             escaped(&standby.published),
             if standby.cycle.is_some() { "; an unfinished cycle was discarded" } else { "" }
         ))?;
