@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+use super::write_path::SavedPages;
 use super::{Listing, Owner, SavedLocks, SavedNodes};
 use cairn_core_types::codec::{self, DecodeError};
 use cairn_core_types::id::FileId;
@@ -14,7 +15,9 @@ use cairn_core_types::message::Identity;
 use cairn_core_types::time::UnixNs;
 
 const MAGIC: [u8; 4] = *b"CRNH";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// This version lacks [`SavedMount::pages`]. It is still written if there are none.
+const VERSION_WITHOUT_PAGES: u32 = 1;
 /// The magic number, the version and the checksum of the rest.
 const HEADER_BYTES: usize = 12;
 /// The largest state, which is enough for several million inodes.
@@ -50,6 +53,9 @@ pub struct SavedMount {
     pub holders: Vec<SavedHolder>,
     /// The calls that are blocked on a lock, and have no reply yet.
     pub lock_waits: Vec<LockWait>,
+    /// The page copies, which are encoded after the other fields.
+    #[serde(skip)]
+    pub pages: SavedPages,
 }
 
 /// A file that is open under one identity. An entry without handles stands for a loss that has not been
@@ -120,21 +126,24 @@ pub enum SavedMountError {
     #[error("the saved state is damaged")]
     Damaged,
     /// Another release wrote it.
-    #[error("the saved state has version {0}, and this release reads version {VERSION}")]
+    #[error("the saved state has version {0}, and this release reads versions up to {VERSION}")]
     Version(u32),
     /// The checksum is right, but the contents are not.
     #[error("the saved state is invalid: {0}")]
     Invalid(#[from] DecodeError),
 }
 
-fn with_header(body: &[u8]) -> Vec<u8> {
-    [&MAGIC, &VERSION.to_le_bytes(), &crc32fast::hash(body).to_le_bytes(), body].concat()
+fn with_header(version: u32, body: &[u8]) -> Vec<u8> {
+    [&MAGIC, &version.to_le_bytes(), &crc32fast::hash(body).to_le_bytes(), body].concat()
 }
 
 impl SavedMount {
     /// Encodes the state.
     pub fn encode(&self) -> Vec<u8> {
-        with_header(&codec::encode(self))
+        if self.pages.is_empty() {
+            return with_header(VERSION_WITHOUT_PAGES, &codec::encode(self));
+        }
+        with_header(VERSION, &codec::encode(&(self, &self.pages)))
     }
 
     /// Decodes a state.
@@ -143,8 +152,14 @@ impl SavedMount {
         let read_u32 = |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|index| header[at + index]));
         match read_u32(4) {
             _ if header[..4] != MAGIC => Err(SavedMountError::Damaged),
-            VERSION if read_u32(8) != crc32fast::hash(body) => Err(SavedMountError::Damaged),
-            VERSION => Ok(codec::decode::<_, MAX_SAVED_BYTES>(body)?),
+            VERSION_WITHOUT_PAGES | VERSION if read_u32(8) != crc32fast::hash(body) => {
+                Err(SavedMountError::Damaged)
+            }
+            VERSION_WITHOUT_PAGES => Ok(codec::decode::<_, MAX_SAVED_BYTES>(body)?),
+            VERSION => {
+                let (saved, pages) = codec::decode::<(SavedMount, SavedPages), MAX_SAVED_BYTES>(body)?;
+                Ok(SavedMount { pages, ..saved })
+            }
             other => Err(SavedMountError::Version(other)),
         }
     }
@@ -156,7 +171,8 @@ pub fn fuzz_saved_mount(input: &[u8]) {
     use super::{Locks, Nodes};
     use cairn_core_types::time::Time;
 
-    for saved in [input, &with_header(input)].into_iter().flat_map(SavedMount::decode) {
+    let [old, new] = [VERSION_WITHOUT_PAGES, VERSION].map(|version| with_header(version, input));
+    for saved in [input, &old, &new].into_iter().flat_map(SavedMount::decode) {
         let bytes = saved.encode();
         assert_eq!(SavedMount::decode(&bytes).map(|decoded| decoded.encode()), Ok(bytes));
         let status = cairn_core_types::message::FileStatus::default();
@@ -219,6 +235,7 @@ mod tests {
                 requested: vec![(FileId(3), Some(true))],
             }],
             lock_waits: vec![LockWait { request: 8, range: Some((1, 2)), ..LockWait::default() }],
+            pages: SavedPages::default(),
         }
     }
 
@@ -246,6 +263,16 @@ mod tests {
         assert_eq!(locks.guard(FileId(3)), Some(FileId(40)));
         assert_eq!(locks.on_handle_closed(FileId(3), 11).len(), 1);
         assert_eq!(saved.directories[0].1.at(2), Step::Ask(Some("b".into())));
+    }
+
+    #[test]
+    fn successor_gets_the_page_copies() {
+        let mut copies = crate::write_path::PageCopies::default();
+        copies.begin(FileId(3));
+        copies.on_read(FileId(3), 0..4_096, &[1]);
+        let bytes = SavedMount { pages: copies.save(), ..example() }.encode();
+        assert!(bytes.len() > 4_096);
+        assert_eq!(SavedMount::decode(&bytes).unwrap().encode(), bytes);
     }
 
     #[test]
@@ -279,7 +306,7 @@ mod tests {
             fuzz_saved_mount(&changed[HEADER_BYTES..]);
         }
         let mut later = bytes;
-        later[4] = 2;
-        assert_eq!(SavedMount::decode(&later).err(), Some(SavedMountError::Version(2)));
+        later[4] = 3;
+        assert_eq!(SavedMount::decode(&later).err(), Some(SavedMountError::Version(3)));
     }
 }

@@ -8,11 +8,13 @@ use cairn_core_types::id::FileId;
 use cairn_core_types::time::{Span, UnixNs};
 
 use super::{Caches, Notification, OpenHandle, Response, Runtime};
-use crate::write_path::{FileCall, Target, Write, WriteKind};
+use crate::write_path::{FileCall, Reply, Target, Write, WriteKind};
 use crate::{Cached, ContentVersion, SeenAttributes};
 
 /// How long an attribute request waits for a file's last byte.
 const LAST_BYTE_TIMEOUT: Span = Span::from_ms(1_000);
+/// How many ranges of one write-back wait in the write path at a time. Each of its steps visits them all.
+const MAX_WAITING_RANGES: usize = 256;
 
 /// Why the kernel gets a file's attributes. An open and a lock must see all that other clients have stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +40,15 @@ struct OutdatedPages {
 enum Appends {
     MayFlush,
     KeepBuffered,
+}
+
+/// Waits for all calls, and returns the first error.
+async fn await_all(calls: Vec<impl Future<Output = Response<Reply>>>) -> Response<()> {
+    let mut result = Ok(());
+    for call in calls {
+        result = result.and(call.await.map(drop));
+    }
+    result
 }
 
 impl<R: Runtime> Caches<'_, R> {
@@ -184,6 +195,10 @@ impl<R: Runtime> Caches<'_, R> {
         self.0.await_idle_pages(number).await;
         if is_unchanged() && !last.is_provisional && !last.data.is_empty() {
             self.notify(number, Notification::Store { offset, data: last.data }).await;
+            if self.shares_pages(number) {
+                // The kernel does not read a page that begins with this byte, so it would have no copy.
+                self.invalidate_pages(number, offset, None).await;
+            }
         }
     }
 
@@ -195,7 +210,7 @@ impl<R: Runtime> Caches<'_, R> {
     }
 
     /// Returns whether the runtime must [invalidate](Caches::invalidate_pages) a file's pages in the
-    /// background, after a read. Pages that were changed under a lock would otherwise outlast their copies.
+    /// background, after a read. Dirty pages outside of the locks would otherwise outlast their copies.
     pub fn is_write_back_due(&self, number: u64) -> bool {
         let file = FileId(number);
         self.0.query_write_path(|path| {
@@ -212,10 +227,12 @@ impl<R: Runtime> Caches<'_, R> {
     /// invalidate them.
     pub fn resume_page_copies(&self, number: u64) -> bool {
         let file = FileId(number);
-        self.may_be_mapped(number)
-            && self
-                .0
-                .query_write_path(|path| path.locks().has_exclusive(file) && path.page_copies().begin(file))
+        let is_locked =
+            self.may_be_mapped(number) && self.0.query_write_path(|path| path.locks().has_exclusive(file));
+        if is_locked {
+            self.0.query_write_path(|path| path.page_copies().begin(file));
+        }
+        is_locked
     }
 
     /// Accepts the dirty pages of a shared mapping, which the kernel is writing back.
@@ -226,10 +243,19 @@ impl<R: Runtime> Caches<'_, R> {
         data: &[u8],
         modified: UnixNs,
     ) -> Response<()> {
+        let file = target.file;
+        let Some(ranges) =
+            self.0.query_write_path(|path| path.page_copies().on_written_back(file, offset, data))
+        else {
+            let pages = Bytes::copy_from_slice(data);
+            return Err(self.0.step_write_path(|path| path.refuse_mapped_pages(file, offset, pages)));
+        };
         let mut calls = Vec::new();
-        for range in
-            self.0.query_write_path(|path| path.page_copies().on_written_back(target.file, offset, data))
-        {
+        let mut result = Ok(());
+        for range in ranges {
+            if calls.len() == MAX_WAITING_RANGES {
+                result = result.and(await_all(core::mem::take(&mut calls)).await);
+            }
             let write =
                 Write { offset: Some(offset + range.start as u64), modified, kind: WriteKind::Mapped };
             let part = &data[range];
@@ -239,11 +265,7 @@ impl<R: Runtime> Caches<'_, R> {
                 );
             }
         }
-        let mut result = Ok(());
-        for call in calls {
-            result = result.and(call.await.map(drop));
-        }
-        result
+        result.and(await_all(calls).await)
     }
 
     /// Makes the kernel request a file's attributes and ACLs before it uses them again.

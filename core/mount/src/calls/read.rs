@@ -68,6 +68,10 @@ impl<R: Runtime> Caches<'_, R> {
         if handle.age() >= VERSION_TTL || self.0.find_handle(number, |other| other.mode().writes).is_some() {
             return None;
         }
+        // Such a read leaves no page copies.
+        if self.shares_pages(number) {
+            return None;
+        }
         self.known(number)?;
         let view = self.0.query_write_path(|path| path.open_file_view(target.file, Default::default()))?;
         Some(view.stored).filter(|(_, length)| Prefetcher::is_small(*length))
@@ -124,13 +128,11 @@ impl<R: Runtime> Call<'_, R> {
         // zeros.
         let number = handle.target(0).file.0;
         caches.known(number);
-        let began = self.runtime.query_write_path(|path| path.page_copies().advance());
         let read = self.wait_for_data(caches.read_through(handle, self.thread(), offset, size)).await?;
         let requested = offset..offset.saturating_add(size as u64);
         if kind == ReadKind::Cached {
             let file = handle.target(0).file;
-            self.runtime
-                .query_write_path(|path| path.page_copies().on_read(file, began, requested, &read.data));
+            self.runtime.query_write_path(|path| path.page_copies().on_read(file, requested, &read.data));
             if read.data.len() < size {
                 caches.update_cached(number, |cached| cached.on_short_read());
             }

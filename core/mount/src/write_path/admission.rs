@@ -159,7 +159,7 @@ impl WritePath {
         if may_replace && write.offset.is_some_and(|offset| inode.buffer.replace(offset, data)) {
             return;
         }
-        self.page_copies.on_buffered(inode.file, write, data, inode.stored.1);
+        self.page_copies.on_buffered(inode.file, write, data);
         let growth = growth_of(inode, write, data.len());
         inode.buffered_end = inode.end() + growth;
         inode.buffered_growth += growth;

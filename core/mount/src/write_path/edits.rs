@@ -255,12 +255,11 @@ impl WritePath {
     ) {
         self.complete_step(inode, call, |path, inode, task, step| {
             task.growth = 0;
-            let length = sent.previous_version.1;
             let is_refused = matches!(&result, Ok(ClientResponse::Batch(batch)) if batch.refusal.is_some());
             if result.is_ok() && !is_refused {
-                path.page_copies.on_edit_applied(inode.file, &step, length);
+                path.page_copies.on_edit_applied(inode.file, &step);
             } else {
-                path.page_copies.on_edit_failed(inode.file, &step, length);
+                path.page_copies.on_edit_failed(inode.file, &step);
             }
             inode.needs_room |= inode.access.quota.non_zero().is_some() && path.must_request_room();
             let response = result.inspect_err(|_| _ = path.count_growth(inode, &sent))?;

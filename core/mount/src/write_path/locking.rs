@@ -4,7 +4,7 @@ use alloc::vec;
 
 use super::calls::{Progress, Step, Task};
 use super::inode::Inode;
-use super::{FileCall, Reply, Requester, TICK_INTERVAL, WritePath};
+use super::{FileCall, PageCopies, Reply, Requester, SavedPages, TICK_INTERVAL, WritePath};
 use crate::locks::{LockDecision, Role};
 use crate::{Locks, Owner, SavedLocks};
 use cairn_core_client::{ClientRequest, ClientResponse, ClientResult};
@@ -63,6 +63,11 @@ impl WritePath {
         }
     }
 
+    /// Takes over a predecessor's page copies, after its locks.
+    pub fn restore_page_copies(&mut self, saved: SavedPages) {
+        self.page_copies = PageCopies::restore(saved, |owner| self.locks.has(owner));
+    }
+
     /// Sends a keep-alive for the session. The runtime calls this every few seconds.
     pub fn renew_locks(&mut self) {
         if !self.session.is_renewing
@@ -99,6 +104,7 @@ impl WritePath {
             return;
         }
         self.session.is_in_doubt = false;
+        self.page_copies.locked.retain(|_| false);
         for file in self.locks.end() {
             self.update(file, |_, inode| {
                 inode.invalidate_descriptors();
@@ -157,6 +163,7 @@ impl WritePath {
         }
         let Some(holder) = self.session_for(file) else { return Progress::Waiting };
         *had_locks = self.locks.on_request(file, task.target.handle, lock);
+        self.page_copies.locked.on_request(file, lock);
         task.waiter = task.waiter.filter(|_| lock.kind != LockKind::Free && self.has_lock_queues());
         let lock = lock.clone();
         let request = match task.waiter {
@@ -178,7 +185,10 @@ impl WritePath {
     ) {
         let file = task.target.file;
         let reply = match result {
-            Ok(_) => return self.locks.on_response(file, &lock, had_locks, LockDecision::Granted),
+            Ok(_) => {
+                self.page_copies.locked.on_granted(file, &lock);
+                return self.locks.on_response(file, &lock, had_locks, LockDecision::Granted);
+            }
             Err(ClientError::Master(MasterError::Taken { .. })) => {
                 self.locks.on_response(file, &lock, had_locks, LockDecision::Denied);
                 // As on a local disk, a failed `flock` conversion releases the old lock. Otherwise two

@@ -188,6 +188,18 @@ impl WritePath {
         self.record_loss(inode, cause.into(), unsent, LossEffect::ReportedOnly);
     }
 
+    /// Gives up mapped pages that would overwrite what another host may have locked. Returns the error for
+    /// their write-back.
+    pub fn refuse_mapped_pages(&mut self, file: FileId, offset: u64, data: Bytes) -> ClientError {
+        let advice = "too many mapped pages are partly locked at once; hold fewer locks, or lock whole pages";
+        let cause = ClientError::from(MasterError::InvalidArgument(advice.into()));
+        self.update(file, |path, inode| {
+            let unsent = inode.describe(vec![(Some(offset), data)], None);
+            path.record_loss(inode, cause.clone(), unsent, LossEffect::ReportedOnly);
+        });
+        cause
+    }
+
     fn record_loss(&mut self, inode: &mut Inode, cause: ClientError, unsent: Unsent, effect: LossEffect) {
         inode.invalidate_descriptors();
         inode.was_demoted = cause.reason() == Some(Reason::ReadOnlySnapshot);

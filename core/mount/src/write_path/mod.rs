@@ -32,7 +32,7 @@ pub use self::interface::{FileCall, Output, Reply, Resize, Settings, Stored, Tar
 use self::locking::Session;
 pub use self::locking::Waiter;
 pub use self::losses::LostFile;
-pub use self::page_copies::{Moment, PageCopies};
+pub use self::page_copies::{Moment, PageCopies, SavedPages};
 use super::{ContentVersion, Locks, OpenFileView, Overlay};
 use cairn_core_client::{ClientRequest, ClientResult};
 use cairn_core_types::error::ClientError;

@@ -4,45 +4,98 @@
 //! lock, the later one would undo the changes of the other. So the mount keeps copies of what the kernel has
 //! read from such files, and stores only the differences.
 //!
-//! A copy holds the file's content as this host last knew it. Skipping a byte that equals its copy therefore
-//! loses nothing.
+//! A copy holds what the kernel's page would hold if no program had changed it through a mapping. Skipping a
+//! byte that equals its copy therefore loses nothing. While programs change only what they have locked, no
+//! byte outside of this mount's locks is stored.
 
-use alloc::collections::{BTreeMap, VecDeque};
+mod locked_ranges;
+#[cfg(test)]
+mod tests;
+
+use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::ops::Range;
+use serde::{Deserialize, Serialize};
 
 use cairn_core_types::id::FileId;
-use cairn_core_types::limits::Limit;
 
+use self::locked_ranges::LockedRanges;
 use super::calls::Step;
 use super::{Resize, Write, WriteKind};
+use crate::Owner;
 
 /// The size of a copy. Every page size is a multiple of it.
 const BLOCK: usize = 4_096;
-/// 64 MiB for all files. A page without a copy is stored whole.
+/// The largest page size. The kernel writes back all blocks of a page together.
+const MAX_PAGE: u64 = 65_536;
+/// 64 MiB for all files.
 const MAX_BLOCKS: usize = 16_384;
-/// Once half of that is used, a file with this many copies has its dirty pages written back before any copy
-/// is evicted.
+/// An eviction visits all copies, so it makes room for many.
+const EVICTED_BLOCKS: usize = MAX_BLOCKS / 8;
+/// Once half of the memory is used, a file with this many new copies has its dirty pages written back.
 const MIN_BLOCKS_TO_WRITE_BACK: usize = 1_024;
-/// Each changed range becomes an extent. Beyond this number in a block, the closest ones are joined.
+/// Each changed range becomes an extent. Beyond this number in a block, ranges are joined where possible.
 const MAX_RANGES_PER_BLOCK: usize = 64;
-/// A read that overlaps more changes than this leaves no copies.
-const MAX_RECENT_CHANGES: Limit<usize> = Limit::new("page_copies.recent_changes", 1_024, 1);
 
-/// A point in the order of reads and changes.
+/// A point in the order of reads and invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(u64);
 
-#[derive(Debug, Default)]
+/// How much depends on a block's copy, from the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    /// Its page lies within a lock, so no other host changes it.
+    Locked,
+    /// Only a change outside of the locks can make its page dirty.
+    Unlocked,
+    /// A lock begins or ends in its page, if pages are larger than blocks.
+    NearEdge,
+    /// A lock begins or ends in it.
+    Edge,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct BlockCopy {
+    /// When the kernel got the page.
+    #[serde(skip)]
+    since: Moment,
+    bytes: Vec<u8>,
+    /// One bit for each byte that a failed write may have changed, or empty. Those count as changed.
+    unknown: Vec<u8>,
+}
+
+impl BlockCopy {
+    fn differs(&self, at: usize, byte: u8) -> bool {
+        self.bytes[at] != byte || self.unknown.get(at / 8).is_some_and(|bits| bits & (1 << (at % 8)) != 0)
+    }
+
+    fn set(&mut self, start: usize, data: &[u8]) {
+        self.bytes[start..start + data.len()].copy_from_slice(data);
+        if !self.unknown.is_empty() {
+            (start..start + data.len()).for_each(|at| self.unknown[at / 8] &= !(1 << (at % 8)));
+        }
+    }
+
+    fn forget(&mut self, bytes: Range<usize>) {
+        self.unknown.resize(BLOCK / 8, 0);
+        bytes.for_each(|at| self.unknown[at / 8] |= 1 << (at % 8));
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct FileCopies {
-    /// Each block with the moment at which the kernel got it.
-    blocks: BTreeMap<u64, (Moment, Vec<u8>)>,
-    /// The blocks that were changed last, and the moment since which that list is complete.
-    changes: VecDeque<(Moment, Range<u64>)>,
-    complete_since: Moment,
-    /// The kernel may cache pages that have no copy.
-    has_gaps: bool,
+    blocks: BTreeMap<u64, BlockCopy>,
+    /// The kernel may cache pages without a copy that it got up to this moment.
+    #[serde(skip)]
+    gaps_until: Option<Moment>,
+    /// A copy at or near the edge of a lock was evicted.
+    has_lost_edges: bool,
+    /// The number of copies that were made since the last invalidation.
+    #[serde(skip)]
+    added: usize,
+    #[serde(skip)]
     is_being_written_back: bool,
 }
 
@@ -50,12 +103,30 @@ struct FileCopies {
 #[derive(Debug, Default)]
 pub struct PageCopies {
     files: BTreeMap<FileId, FileCopies>,
+    pub(crate) locked: LockedRanges,
     blocks: usize,
     now: Moment,
 }
 
+/// The copies and the locked ranges, in the form in which a successor receives them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SavedPages {
+    files: BTreeMap<FileId, FileCopies>,
+    locked: LockedRanges,
+}
+
+impl SavedPages {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.locked.is_empty()
+    }
+}
+
 fn blocks_of(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / BLOCK as u64..bytes.end.max(bytes.start).div_ceil(BLOCK as u64)
+}
+
+fn bytes_of(block: u64) -> Range<u64> {
+    block * BLOCK as u64..(block + 1) * BLOCK as u64
 }
 
 /// Splits data into the parts in each block. Yields the block, the part's start within it, and its range
@@ -63,39 +134,47 @@ fn blocks_of(bytes: &Range<u64>) -> Range<u64> {
 fn parts(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, Range<usize>)> {
     let end = offset + length as u64;
     blocks_of(&(offset..end)).map(move |block| {
-        let from = offset.max(block * BLOCK as u64);
-        let to = end.min((block + 1) * BLOCK as u64);
+        let from = offset.max(bytes_of(block).start);
+        let to = end.min(bytes_of(block).end);
         (block, (from % BLOCK as u64) as usize, (from - offset) as usize..(to - offset) as usize)
     })
 }
 
-/// Appends a range, and joins it to the last one if they are at most `gap` apart.
-fn push_range(ranges: &mut Vec<Range<usize>>, range: Range<usize>, gap: usize) {
-    match ranges.last_mut() {
-        Some(last) if range.start - last.end <= gap => last.end = range.end,
-        _ => ranges.push(range),
+/// Joins the ascending ranges that are adjacent, or whose gap `may_fill` accepts.
+fn join(
+    ranges: impl IntoIterator<Item = Range<usize>>,
+    may_fill: impl Fn(Range<usize>) -> bool,
+) -> Vec<Range<usize>> {
+    let mut joined: Vec<Range<usize>> = Vec::new();
+    for range in ranges {
+        match joined.last_mut() {
+            Some(last) if last.end == range.start || may_fill(last.end..range.start) => last.end = range.end,
+            _ => joined.push(range),
+        }
     }
+    joined
 }
 
-fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
-    let mut ranges = Vec::new();
-    (0..new.len()).filter(|at| old[*at] != new[*at]).for_each(|at| push_range(&mut ranges, at..at + 1, 0));
-    if ranges.len() > MAX_RANGES_PER_BLOCK {
-        let mut gaps: Vec<usize> = ranges.windows(2).map(|pair| pair[1].start - pair[0].end).collect();
-        gaps.sort_unstable();
-        let gap = gaps[ranges.len() - MAX_RANGES_PER_BLOCK - 1];
-        core::mem::take(&mut ranges).into_iter().for_each(|range| push_range(&mut ranges, range, gap));
+fn need_of(locked: &LockedRanges, file: FileId, block: u64) -> Need {
+    let bytes = bytes_of(block);
+    let page_start = bytes.start - bytes.start % MAX_PAGE;
+    let page = page_start..page_start + MAX_PAGE;
+    if !locked.touches(file, &page) {
+        Need::Unlocked
+    } else if locked.covers(file, &page) {
+        Need::Locked
+    } else if locked.touches(file, &bytes) && !locked.covers(file, &bytes) {
+        Need::Edge
+    } else {
+        Need::NearEdge
     }
-    ranges
 }
 
 impl PageCopies {
-    /// Keeps copies of a file from now until its last handle is removed. Returns whether the kernel may cache
-    /// pages without a copy, which the caller must invalidate.
-    pub fn begin(&mut self, file: FileId) -> bool {
-        let complete_since = self.advance();
-        let new = || FileCopies { complete_since, has_gaps: true, ..FileCopies::default() };
-        core::mem::take(&mut self.files.entry(file).or_insert_with(new).has_gaps)
+    /// Keeps copies of a file from now until its last handle is removed.
+    pub fn begin(&mut self, file: FileId) {
+        let gaps_until = Some(self.advance());
+        self.files.entry(file).or_insert_with(|| FileCopies { gaps_until, ..FileCopies::default() });
     }
 
     /// Returns whether a file has copies.
@@ -103,12 +182,19 @@ impl PageCopies {
         self.files.contains_key(&file)
     }
 
-    /// Returns, once, whether a file's pages must be invalidated now, so that no dirty one outlasts its copy.
+    /// Returns whether the kernel may cache pages of such a file that have no copy. They must be invalidated
+    /// before a lock gets an edge in them.
+    pub fn has_gaps(&self, file: FileId) -> bool {
+        self.files.get(&file).is_some_and(|copies| copies.gaps_until.is_some())
+    }
+
+    /// Returns, once, whether a file's pages should be invalidated now, so that those which were changed
+    /// outside of the locks do not outlast their copies.
     pub fn take_due_write_back(&mut self, file: FileId) -> bool {
         let is_crowded = self.blocks > MAX_BLOCKS / 2;
         self.files.get_mut(&file).is_some_and(|copies| {
             is_crowded
-                && copies.blocks.len() >= MIN_BLOCKS_TO_WRITE_BACK
+                && copies.added >= MIN_BLOCKS_TO_WRITE_BACK
                 && !core::mem::replace(&mut copies.is_being_written_back, true)
         })
     }
@@ -118,256 +204,181 @@ impl PageCopies {
         self.blocks -= self.files.remove(&file).map_or(0, |copies| copies.blocks.len());
     }
 
+    /// Returns the state for a successor. A program can change a page at any time during a handover.
+    pub fn save(&self) -> SavedPages {
+        SavedPages { files: self.files.clone(), locked: self.locked.clone() }
+    }
+
+    pub(super) fn restore(saved: SavedPages, has_locks: impl Fn(Owner) -> bool) -> PageCopies {
+        let SavedPages { mut files, mut locked } = saved;
+        locked.retain(has_locks);
+        files.values_mut().for_each(|copies| copies.gaps_until = Some(Moment::default()));
+        let blocks = files.values().map(|copies| copies.blocks.len()).sum();
+        PageCopies { files, locked, blocks, now: Moment::default() }
+    }
+
     /// Returns a moment after all earlier ones.
     pub fn advance(&mut self) -> Moment {
         self.now.0 += 1;
         self.now
     }
 
-    /// Records the result of a read into the page cache that has begun at `began`, before the kernel gets it.
-    /// The kernel pads a short read with zeros.
-    pub fn on_read(&mut self, file: FileId, began: Moment, requested: Range<u64>, data: &[u8]) {
-        if !self.files.contains_key(&file) {
+    /// Records the result of a read into the page cache, before the kernel gets it. The kernel pads a short
+    /// read with zeros.
+    pub fn on_read(&mut self, file: FileId, requested: Range<u64>, data: &[u8]) {
+        if !self.is_tracked(file) {
             return;
         }
-        for (block, _, part) in parts(requested.start, (requested.end - requested.start) as usize) {
+        for (block, start, part) in parts(requested.start, (requested.end - requested.start) as usize) {
             let bytes = data.get(part.start..part.end.min(data.len())).unwrap_or_default();
-            let is_current = self.files.get(&file).is_some_and(|copies| {
-                let mut later = copies.changes.iter().rev().take_while(|(at, _)| *at > began);
-                began > copies.complete_since && !later.any(|(_, blocks)| blocks.contains(&block))
-            });
-            if part.len() >= BLOCK {
-                if is_current {
-                    self.insert(file, block, bytes);
-                } else {
-                    self.discard(file, block..block + 1);
-                }
+            if part.len() == BLOCK {
+                self.insert(file, block, bytes);
+            } else if let Some(copy) = self.copy_mut(file, block) {
+                copy.set(start, bytes);
             }
         }
     }
 
     /// Records that the kernel has dropped the pages that it had of a range at `began`.
     pub fn on_invalidated(&mut self, file: FileId, began: Moment, bytes: Range<u64>) {
-        self.remove(file, blocks_of(&bytes), began);
-        self.files.entry(file).and_modify(|copies| copies.is_being_written_back = false);
-    }
-
-    /// Records a write that the mount has accepted into the buffer of a file with this stored length.
-    pub(super) fn on_buffered(&mut self, file: FileId, write: &Write, data: &[u8], length: u64) {
-        match write.offset {
-            _ if write.kind == WriteKind::Mapped => {}
-            Some(offset) => self.on_written(file, offset, data),
-            None => self.on_changed(file, length..u64::MAX),
+        let Some(copies) = self.files.get_mut(&file) else { return };
+        // Older kernels do not wait for the pages that they had already begun to write back.
+        let is_unused = |block: &u64, copy: &mut BlockCopy| {
+            copy.since <= began && need_of(&self.locked, file, *block) < Need::NearEdge
+        };
+        self.blocks -= copies.blocks.extract_if(blocks_of(&bytes), is_unused).count();
+        if bytes == (0..u64::MAX) {
+            copies.gaps_until.take_if(|until| *until <= began);
+            copies.added = 0;
+            copies.is_being_written_back = false;
         }
     }
 
-    /// Records that a synchronous edit of a file that had this length was applied. The kernel keeps the pages
-    /// that a write or a hole covers in part.
-    pub(super) fn on_edit_applied(&mut self, file: FileId, step: &Step, length: u64) {
-        match step {
-            Step::SendWrite(write, data) => self.on_buffered(file, write, data, length),
-            Step::SendResize(Resize::Hole { offset, end, .. }, _) if self.is_tracked(file) => {
-                let head_end = offset.next_multiple_of(BLOCK as u64).min(*end);
-                let tail = (end - end % BLOCK as u64).max(head_end);
-                self.on_written(file, *offset, &[0; BLOCK][..(head_end - offset) as usize]);
-                self.on_written(file, tail, &[0; BLOCK][..(end - tail) as usize]);
-                if head_end < tail {
-                    self.on_changed(file, head_end..tail);
-                }
-            }
-            _ => self.on_edit_failed(file, step, length),
+    /// Records a write that the mount has accepted. An append does not change the kernel's pages.
+    pub(super) fn on_buffered(&mut self, file: FileId, write: &Write, data: &[u8]) {
+        if let Some(offset) = write.offset.filter(|_| write.kind != WriteKind::Mapped) {
+            self.on_written(file, offset, data);
         }
     }
 
-    /// Records the end of any other synchronous edit. It may have been applied in part.
-    pub(super) fn on_edit_failed(&mut self, file: FileId, step: &Step, length: u64) {
-        let bytes = match step {
-            Step::SendWrite(Write { offset: Some(offset), .. }, data) => *offset..offset + data.len() as u64,
-            Step::SendWrite(..) => length..u64::MAX,
+    /// Records that a synchronous edit was applied. The kernel keeps the pages that it covers in part.
+    pub(super) fn on_edit_applied(&mut self, file: FileId, step: &Step) {
+        let zeroed = match step {
+            Step::SendWrite(write, data) => return self.on_buffered(file, write, data),
             Step::SendResize(Resize::To(end), _) => *end..u64::MAX,
             Step::SendResize(Resize::Hole { offset, end, .. }, _) => *offset..*end,
             _ => return,
         };
-        self.on_changed(file, bytes);
+        let Some(copies) = self.files.get_mut(&file) else { return };
+        for (block, copy) in copies.blocks.range_mut(blocks_of(&zeroed)) {
+            let bytes = bytes_of(*block);
+            let from = zeroed.start.max(bytes.start);
+            let length = zeroed.end.min(bytes.end).saturating_sub(from) as usize;
+            copy.set((from - bytes.start) as usize, &[0; BLOCK][..length]);
+        }
     }
 
-    fn on_changed(&mut self, file: FileId, bytes: Range<u64>) {
-        self.record_change(file, blocks_of(&bytes));
-        self.discard(file, blocks_of(&bytes));
-    }
-
-    /// Removes the copies of pages that the kernel may keep.
-    fn discard(&mut self, file: FileId, blocks: Range<u64>) {
-        self.remove(file, blocks, self.now);
-        self.files.entry(file).and_modify(|copies| copies.has_gaps = true);
-    }
-
-    /// Records mapped pages that the kernel is writing back. Returns the ranges of the data that must be
-    /// stored.
-    pub fn on_written_back(&mut self, file: FileId, offset: u64, data: &[u8]) -> Vec<Range<usize>> {
-        let ranges = self.changed_ranges(file, offset, data);
-        self.on_written(file, offset, data);
-        ranges
-    }
-
-    fn changed_ranges(&self, file: FileId, offset: u64, data: &[u8]) -> Vec<Range<usize>> {
-        let Some(copies) = self.files.get(&file) else { return core::iter::once(0..data.len()).collect() };
-        let mut ranges = Vec::new();
-        for (block, start, part) in parts(offset, data.len()) {
-            let Some((_, copy)) = copies.blocks.get(&block) else {
-                push_range(&mut ranges, part, 0);
-                continue;
-            };
-            for changed in differences(&copy[start..], &data[part.clone()]) {
-                push_range(&mut ranges, part.start + changed.start..part.start + changed.end, 0);
+    /// Records that a synchronous edit has failed. A write may have changed the pages and the file anyway.
+    pub(super) fn on_edit_failed(&mut self, file: FileId, step: &Step) {
+        let Step::SendWrite(Write { offset: Some(offset), .. }, data) = step else { return };
+        for (block, start, part) in parts(*offset, data.len()) {
+            if let Some(copy) = self.copy_mut(file, block) {
+                copy.forget(start..start + part.len());
             }
         }
-        ranges
     }
 
-    fn on_written(&mut self, file: FileId, offset: u64, data: &[u8]) {
-        if !self.files.contains_key(&file) {
+    /// Records data that a `write` has put into the kernel's pages.
+    pub fn on_written(&mut self, file: FileId, offset: u64, data: &[u8]) {
+        if !self.is_tracked(file) {
             return;
         }
-        self.record_change(file, blocks_of(&(offset..offset + data.len() as u64)));
         for (block, start, part) in parts(offset, data.len()) {
             if part.len() == BLOCK {
                 // The kernel caches such a page without reading it.
                 self.insert(file, block, &data[part]);
-            } else if let Some((_, copy)) =
-                self.files.get_mut(&file).and_then(|copies| copies.blocks.get_mut(&block))
-            {
-                copy[start..start + part.len()].copy_from_slice(&data[part]);
+            } else if let Some(copy) = self.copy_mut(file, block) {
+                copy.set(start, &data[part]);
             }
         }
     }
 
-    fn record_change(&mut self, file: FileId, blocks: Range<u64>) {
-        let now = self.advance();
-        let Some(copies) = self.files.get_mut(&file) else { return };
-        copies.changes.push_back((now, blocks));
-        if copies.changes.len() > MAX_RECENT_CHANGES.get()
-            && let Some((at, _)) = copies.changes.pop_front()
-        {
-            copies.complete_since = at;
+    /// Records mapped pages that the kernel is writing back. Returns the ranges of the data that must be
+    /// stored, or `None` if the changes cannot be told from bytes that another host may have locked.
+    pub fn on_written_back(&mut self, file: FileId, offset: u64, data: &[u8]) -> Option<Vec<Range<usize>>> {
+        let Some(copies) = self.files.get(&file) else {
+            return Some(core::iter::once(0..data.len()).collect());
+        };
+        let mut ranges = Vec::new();
+        for (block, start, part) in parts(offset, data.len()) {
+            if let Some(copy) = copies.blocks.get(&block) {
+                let changed = part.clone().filter(|at| copy.differs(start + at - part.start, data[*at]));
+                ranges.extend(self.limit_ranges(file, offset, join(changed.map(|at| at..at + 1), |_| false)));
+            } else if copies.has_lost_edges
+                && need_of(&self.locked, file, block) >= Need::NearEdge
+                && !self.locked.covers(file, &bytes_of(block))
+            {
+                return None;
+            } else {
+                ranges.push(part);
+            }
         }
+        for (block, start, part) in parts(offset, data.len()) {
+            if let Some(copy) = self.copy_mut(file, block) {
+                copy.set(start, &data[part]);
+            }
+        }
+        Some(join(ranges, |_| false))
+    }
+
+    /// Joins the changed ranges of a block if they are too many. They count from `offset`.
+    fn limit_ranges(&self, file: FileId, offset: u64, ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
+        if ranges.len() <= MAX_RANGES_PER_BLOCK {
+            return ranges;
+        }
+        let with_ends = |gap: &Range<usize>| offset + gap.start as u64 - 1..offset + gap.end as u64 + 1;
+        let ranges = join(ranges, |gap| self.locked.is_current(file, &with_ends(&gap)));
+        // A program that fills an array without locking it would otherwise run out of extents.
+        let is_unlocked = |gap: &Range<usize>| !self.locked.touches(file, &with_ends(gap));
+        let gaps = ranges.windows(2).map(|pair| pair[0].end..pair[1].start);
+        let mut lengths: Vec<usize> = gaps.filter(is_unlocked).map(|gap| gap.len()).collect();
+        lengths.sort_unstable();
+        let longest = lengths.len().checked_sub(MAX_RANGES_PER_BLOCK).map_or(0, |index| lengths[index]);
+        join(ranges, |gap| gap.len() <= longest && is_unlocked(&gap))
+    }
+
+    fn copy_mut(&mut self, file: FileId, block: u64) -> Option<&mut BlockCopy> {
+        self.files.get_mut(&file)?.blocks.get_mut(&block)
     }
 
     fn insert(&mut self, file: FileId, block: u64, bytes: &[u8]) {
-        let now = self.advance();
+        let since = self.advance();
         let Some(copies) = self.files.get_mut(&file) else { return };
-        let mut copy = vec![0; BLOCK];
-        copy[..bytes.len()].copy_from_slice(bytes);
-        self.blocks += usize::from(copies.blocks.insert(block, (now, copy)).is_none());
-        if self.blocks > MAX_BLOCKS
-            && let Some(largest) = self.files.values_mut().max_by_key(|copies| copies.blocks.len())
-        {
-            // The older half goes, so that evictions are rare.
-            let mut moments: Vec<Moment> = largest.blocks.values().map(|(at, _)| *at).collect();
-            moments.sort_unstable();
-            largest.blocks.retain(|_, (at, _)| *at > moments[moments.len() / 2]);
-            self.blocks -= moments.len() - largest.blocks.len();
-            largest.has_gaps = true;
+        let mut copy = BlockCopy { since, bytes: vec![0; BLOCK], unknown: Vec::new() };
+        copy.set(0, bytes);
+        copies.added += 1;
+        self.blocks += usize::from(copies.blocks.insert(block, copy).is_none());
+        if self.blocks > MAX_BLOCKS {
+            self.evict();
         }
     }
 
-    fn remove(&mut self, file: FileId, blocks: Range<u64>, until: Moment) {
-        let Some(copies) = self.files.get_mut(&file) else { return };
-        let old: Vec<u64> = copies
-            .blocks
-            .range(blocks)
-            .filter(|(_, (at, _))| *at <= until)
-            .map(|(block, _)| *block)
-            .collect();
-        self.blocks -= old.len();
-        old.iter().for_each(|block| _ = copies.blocks.remove(block));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core_types::time::UnixNs;
-
-    use super::*;
-
-    const FILE: FileId = FileId(1);
-
-    fn after_read(data: &[u8]) -> PageCopies {
-        let mut copies = PageCopies::default();
-        copies.begin(FILE);
-        let began = copies.advance();
-        copies.on_read(FILE, began, 0..data.len().next_multiple_of(BLOCK) as u64, data);
-        copies
-    }
-
-    fn changed(copies: &PageCopies, data: &[u8]) -> Vec<(usize, usize)> {
-        copies.changed_ranges(FILE, 0, data).into_iter().map(|range| (range.start, range.end)).collect()
-    }
-
-    #[test]
-    fn only_changed_bytes_and_pages_without_a_copy_are_stored() {
-        let mut copies = after_read(&[1; 5_000]);
-        let mut data = [[1; 5_000].as_slice(), &[0; 4_000]].concat();
-        data[4_095..4_098].fill(2);
-        data[6_000] = 2;
-        assert_eq!(changed(&copies, &data), [(4_095, 4_098), (6_000, 6_001), (8_192, 9_000)]);
-        copies.on_written(FILE, 7, &[3]);
-        assert_eq!(changed(&copies, &[1; 100]), [(7, 8)], "a mapping restores what a write has changed");
-        copies.on_changed(FILE, 50..u64::MAX);
-        assert_eq!(changed(&copies, &[1; 100]), [(0, 100)]);
-    }
-
-    #[test]
-    fn read_that_overlaps_a_write_leaves_no_copy() {
-        let mut copies = after_read(&[1; 2 * BLOCK]);
-        let began = copies.advance();
-        copies.on_written(FILE, 7, &[3]);
-        copies.on_read(FILE, began, 0..8_192, &[1; 2 * BLOCK]);
-        assert_eq!(changed(&copies, &[1; 2 * BLOCK]), [(0, BLOCK)]);
-    }
-
-    #[test]
-    fn invalidation_keeps_the_copy_of_a_page_that_was_read_again() {
-        let mut copies = after_read(&[1; 2 * BLOCK]);
-        let began = copies.advance();
-        copies.on_read(FILE, began, 0..4_096, &[1; BLOCK]);
-        copies.on_invalidated(FILE, began, 0..u64::MAX);
-        assert_eq!(changed(&copies, &[1; 2 * BLOCK]), [(BLOCK, 2 * BLOCK)]);
-    }
-
-    #[test]
-    fn synchronous_writes_and_holes_update_the_copies_of_pages_that_stay_cached() {
-        let mut copies = after_read(&[1; 2 * BLOCK]);
-        let write = Write { offset: Some(7), modified: UnixNs::EPOCH, kind: WriteKind::Durable };
-        copies.on_edit_applied(FILE, &Step::SendWrite(write, vec![3].into()), 8_192);
-        let hole = Resize::Hole { offset: 4_000, end: 4_100, may_extend: false };
-        copies.on_edit_applied(FILE, &Step::SendResize(hole, UnixNs::EPOCH), 8_192);
-        assert_eq!(changed(&copies, &[1; 2 * BLOCK]), [(7, 8), (4_000, 4_100)]);
-        assert!(!copies.begin(FILE));
-        copies.on_edit_failed(FILE, &Step::SendWrite(write, vec![4].into()), 8_192);
-        assert!(copies.begin(FILE), "the next lock invalidates the page that has lost its copy");
-    }
-
-    #[test]
-    fn write_back_is_due_once_before_copies_are_evicted() {
-        let mut copies = after_read(&[0; BLOCK]);
-        (1..MAX_BLOCKS as u64 / 2).for_each(|block| copies.insert(FILE, block, &[]));
-        assert!(!copies.take_due_write_back(FILE));
-        copies.insert(FILE, MAX_BLOCKS as u64, &[]);
-        assert_eq!([(); 2].map(|()| copies.take_due_write_back(FILE)), [true, false]);
-        let began = copies.advance();
-        copies.on_invalidated(FILE, began, 0..u64::MAX);
-        assert_eq!(copies.blocks, 0);
-    }
-
-    #[test]
-    fn ranges_and_memory_are_bounded() {
-        let data: Vec<u8> =
-            (0..BLOCK).map(|at| u8::from(at % 4 == 0 && !(2_000..2_008).contains(&at))).collect();
-        let mut copies = after_read(&[0; BLOCK]);
-        assert_eq!(changed(&copies, &data), [(0, 1_997), (2_008, 4_093)]);
-        (1..=MAX_BLOCKS as u64).for_each(|block| copies.insert(FILE, block, &[]));
-        assert_eq!((copies.blocks, copies.files[&FILE].blocks.len()), (MAX_BLOCKS / 2, MAX_BLOCKS / 2));
-        assert!(copies.begin(FILE), "the next lock invalidates the evicted pages");
+    /// Removes the least needed copies, beginning with the oldest ones of the largest file.
+    fn evict(&mut self) {
+        let mut order = Vec::with_capacity(self.blocks);
+        for (file, copies) in &self.files {
+            let size = Reverse(copies.blocks.len());
+            for (block, copy) in &copies.blocks {
+                order.push((need_of(&self.locked, *file, *block), size, copy.since, *file, *block));
+            }
+        }
+        order.sort_unstable();
+        for (need, _, _, file, block) in order.into_iter().take(EVICTED_BLOCKS) {
+            let Some(copies) = self.files.get_mut(&file) else { continue };
+            copies.blocks.remove(&block);
+            copies.gaps_until = Some(self.now);
+            copies.has_lost_edges |= need >= Need::NearEdge;
+            self.blocks -= 1;
+        }
     }
 }

@@ -93,6 +93,10 @@ impl FileSystem {
             Reply::ShortWrite(length) => length as u32,
             _ => data.len() as u32,
         };
+        if !is_direct && position.is_none() {
+            // After `F_SETFL`, the kernel puts an append into its pages, at the offset that it expects.
+            self.writes.step(|path| path.page_copies().on_written(target.file, offset, &data));
+        }
         if !is_direct {
             self.cached(number, |cached| cached.written(offset..offset + u64::from(length)));
         } else if self

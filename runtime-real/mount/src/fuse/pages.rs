@@ -89,7 +89,7 @@ impl FileSystem {
         }
     }
 
-    /// Has the kernel read the pages again of which only a predecessor had copies.
+    /// Has the kernel read the pages again of which a predecessor has left no copies.
     pub(crate) fn resume_page_copies(self: &Arc<Self>) {
         for number in
             self.open_inodes().into_iter().filter(|number| self.caches().resume_page_copies(*number))
@@ -104,7 +104,7 @@ impl FileSystem {
         self.write_back(timeout, |number| self.caches().may_be_mapped(number)).await
     }
 
-    /// Does that for the files whose page copies a successor would lack.
+    /// Does that for the files that have page copies, so that a successor needs few of them.
     pub(crate) async fn write_back_shared_pages(self: &Arc<Self>, timeout: Duration) -> bool {
         self.write_back(timeout, |number| self.caches().shares_pages(number)).await
     }

@@ -58,7 +58,18 @@ impl FileSystem {
         let access_times =
             locked(&self.access_times).iter().map(|(number, at)| (*number, UnixNs::from(*at))).collect();
         let nodes = self.caches().names().save();
-        SavedMount { nodes, files, directories, access_times, locks, locking_handles, holders, lock_waits }
+        let pages = self.writes.step(|path| path.page_copies().save());
+        SavedMount {
+            nodes,
+            files,
+            directories,
+            access_times,
+            locks,
+            locking_handles,
+            holders,
+            lock_waits,
+            pages,
+        }
     }
 
     /// Prepares to serve a connection that other processes serve before or after this one. Returns the calls
@@ -88,6 +99,7 @@ impl FileSystem {
         }));
         self.holds.restore(saved.holders).await;
         let unlocked: HashSet<FileId> = self.locks.restore(saved.locks, saved.locking_handles).await?;
+        self.writes.step(|path| path.restore_page_copies(saved.pages));
 
         let mut by_inode: BTreeMap<u64, Vec<SavedFile>> = BTreeMap::new();
         for mut file in saved.files {

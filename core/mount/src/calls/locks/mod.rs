@@ -137,6 +137,10 @@ impl<R: LockRuntime> Caches<'_, R> {
         else {
             return;
         };
+        if released == LockKind::Exclusive {
+            self.0.query_write_path(|path| path.page_copies().locked.on_releasing(target.file, lock));
+            self.protect_shared_pages(target.file, lock).await;
+        }
         let is_empty = self.known(number).is_some_and(|known| known.length == 0);
         if is_empty || !self.may_be_mapped(number) || self.is_confined(Owner::of(target.file, lock)) {
             return;
@@ -145,6 +149,18 @@ impl<R: LockRuntime> Caches<'_, R> {
             self.invalidate_pages(number, 0, None).await;
             // Older kernels do not wait for the pages that they had already begun to write back.
             self.0.await_idle_pages(number).await;
+        }
+    }
+
+    /// Makes sure that the cached pages have copies, if a request leaves an exclusive lock on a part of the
+    /// file. Other hosts may then write to other parts of the same pages.
+    async fn protect_shared_pages(&self, file: FileId, lock: &Lock) {
+        if lock.place.whole || covers_file(lock) || self.is_confined(Owner::of(file, lock)) {
+            return;
+        }
+        self.0.query_write_path(|path| path.page_copies().begin(file));
+        if self.0.query_write_path(|path| path.page_copies().has_gaps(file)) {
+            self.invalidate_pages(file.0, 0, None).await;
         }
     }
 
@@ -275,16 +291,12 @@ impl<R: LockRuntime> Call<'_, R> {
     async fn show_earlier_writes(&self, handle: &Arc<R::Handle>, lock: &Lock) -> Result<()> {
         let caches = self.caches();
         let file = handle.target(0).file;
-        let seen = self.fetch_attributes(file.0, Some(handle.clone())).await?;
-        // Under a lock on a part of the file, other hosts may write to other parts of the same pages.
-        let shares_pages = lock.kind == LockKind::Exclusive
-            && !covers_file(lock)
-            && caches.may_be_mapped(file.0)
-            && !caches.is_confined(Owner::of(file, lock));
-        if shares_pages && self.runtime.query_write_path(|path| path.page_copies().begin(file)) {
-            caches.update_cached(file.0, |cached| cached.mark_pages_invalid());
+        if lock.kind == LockKind::Exclusive {
+            caches.protect_shared_pages(file, lock).await;
         }
+        let seen = self.fetch_attributes(file.0, Some(handle.clone())).await?;
         caches.refresh(file.0, seen, Occasion::Lock).await;
+        self.runtime.query_write_path(|path| path.page_copies().locked.on_refreshed(file, lock));
         Ok(())
     }
 
