@@ -41,9 +41,9 @@ fn a_killed_chunkserver_is_shown_at_once() {
 fn status_wait_does_not_trust_heartbeats_from_before_a_fault() {
     let cluster = Daemons::start(3);
     // As after a power cut, the connection stays open.
-    cluster.servers[1].signal(Signal::SIGSTOP);
+    cluster.servers[1].signal(Signal::STOP);
     let status = cluster.json(&["status", "--wait", "--timeout", "60"]);
-    cluster.servers[1].signal(Signal::SIGCONT);
+    cluster.servers[1].signal(Signal::CONT);
     let mut listed = status["servers"].as_array().unwrap().iter();
     let stopped = listed.find(|server| server["address"] == cluster.servers[1].address()).unwrap();
     assert_eq!(stopped["live"], false, "{status}");
