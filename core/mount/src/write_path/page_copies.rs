@@ -248,7 +248,9 @@ impl PageCopies {
         };
         self.blocks -= copies.blocks.extract_if(blocks_of(&bytes), is_unused).count();
         if bytes == (0..u64::MAX) {
-            copies.gaps_until.take_if(|until| *until <= began);
+            if copies.gaps_until.take_if(|until| *until <= began).is_some() {
+                copies.has_lost_edges = false;
+            }
             copies.added = 0;
             copies.is_being_written_back = false;
         }

@@ -49,9 +49,15 @@ impl LockedRanges {
         if lock.kind != LockKind::Exclusive {
             self.change(file, lock, |_| None);
         } else if !lock.place.whole {
-            self.cut(file, &bytes, |_| true);
+            let mut held = self.cut(file, &bytes, |_| true);
+            held.retain(|(_, range)| range.owner == lock.owner && range.state == State::Held);
             let range = LockedRange { end: bytes.end, owner: lock.owner, state: State::Unsettled };
             self.put(file, bytes.start, range);
+            // What the owner held before stays current.
+            for (start, range) in held {
+                self.cut(file, &(start..range.end), |_| true);
+                self.put(file, start, range);
+            }
         }
     }
 
