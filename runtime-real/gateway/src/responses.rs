@@ -1,5 +1,7 @@
 //! Building blocks of S3 responses: object headers, owners, ACLs and pages of a bucket listing.
 
+use std::sync::LazyLock;
+
 use async_trait::async_trait;
 use cairn_client::{ClientError, FileKind, FileStatus, MasterError};
 use cairn_core_types::message::{MasterReply, MasterRequest};
@@ -12,6 +14,7 @@ use crate::errors::s3_error_for;
 use crate::metadata::{ObjectMetadata, etag, modified};
 use crate::objects::listing::{Directories, History, ListQuery, Listed, MAX_KEYS_SCANNED, list};
 use crate::permissions::{READ, SEARCH, is_public_bucket};
+use crate::ttl_cache::TtlCache;
 
 /// The number of directory entries to read per request to the master.
 pub(crate) const PAGE: u32 = 1_000;
@@ -120,14 +123,12 @@ impl Encoding {
 }
 
 impl User {
-    /// Fails a listing that would lack a directory's keys. S3 has no partial success, and a tool that
-    /// synchronizes would delete its copies of those keys.
+    /// Refuses to list a directory. If it seemed empty, a tool that synchronizes would delete its copies.
     pub(crate) fn not_listable(&self, directory: &str) -> S3Error {
         let folder = directory.get(self.root.bucket_of(directory).len() + 1..).unwrap_or_default();
         s3_error!(
             AccessDenied,
-            "this listing covers the folder \"{}/\", which you do not have permission to list: ask its owner \
-             for access, or use a prefix or the delimiter / to leave it out",
+            "you may not list the folder \"{}/\": ask its owner for access",
             folder.escape_debug()
         )
     }
@@ -171,6 +172,19 @@ impl User {
 
 #[async_trait]
 impl Directories for User {
+    /// Logs at most one line for each user in a few seconds.
+    fn omit(&self, directory: &str, _refusal: S3Error) -> S3Result<()> {
+        static RECENT: LazyLock<TtlCache<()>> = LazyLock::new(TtlCache::default);
+        let user = &*self.name;
+        if RECENT.get(user).is_none() {
+            RECENT.put(user, ());
+            tracing::warn!(
+                "S3: a listing omits directories that {user:?} may not read, such as {directory:?}"
+            );
+        }
+        Ok(())
+    }
+
     async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>> {
         let EntryPage { mut entries, more } = self.read_directory(directory, after).await?;
         for entry in entries.iter_mut().filter(|entry| entry.kind == FileKind::Link) {

@@ -62,17 +62,19 @@ fn private_buckets_and_objects_are_readable_only_by_their_owner() {
     assert!(!list(&bob_open).text().contains(&hash) && list(&bob_open).text().contains("<Key>put</Key>"));
     let own_list = || open.send_signed(open.bucket.list_objects_v2(Some(&ann)), &[], b"").text();
     assert!(own_list().contains(&hash));
-    // A listing fails if it would lack keys, so that no tool takes them for deleted.
+    // Other users' listings skip a private directory and continue after it.
     assert_eq!(open.send_signed(open.bucket.put_object(Some(&ann), "diary/"), &[PRIVATE], b"").status, 200);
-    assert_eq!(list(&bob_open).status, 200);
     assert_eq!(open.put("diary/monday", "", b"rain").0, 200);
+    let others = list(&bob_open).text();
+    assert!(others.contains("<Key>plain</Key>") && !others.contains("monday"), "{others}");
     assert!(own_list().contains("diary/monday"));
-    for query in ["", "prefix=diary/&delimiter=/", "marker=diary/", "versions"] {
+    until("the omission is logged", || {
+        gateway.log().contains(r#""bob" may not read, such as "/ann-open/diary""#)
+    });
+    // The directory itself must not seem empty, or a tool would take its keys for deleted.
+    for query in ["prefix=diary/", "prefix=diary/mon&delimiter=/", "prefix=diary/&versions"] {
         let reply = bob_open.call("GET", &format!("/ann-open?{query}"), &[], b"");
         assert_contains_all(&reply.text(), &["AccessDenied", "diary/"]);
-    }
-    for query in ["delimiter=/", "prefix=p", "marker=e", "max-keys=2"] {
-        assert_eq!(bob_open.code("GET", &format!("/ann-open?{query}")), "200", "{query}");
     }
     // An ACL that cannot be enforced is rejected.
     let authenticated_read = ("x-amz-acl", "authenticated-read");

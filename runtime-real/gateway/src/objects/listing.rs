@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use cairn_client::{FileKind, FileStatus, VersionId};
 use cairn_core_types::page::EntryPage;
-use s3s::S3Result;
+use s3s::{S3Error, S3Result};
 
 use crate::errors::is_refusal;
 use crate::metadata::ObjectMetadata;
@@ -42,6 +42,11 @@ pub(crate) trait Directories: Sync {
 
     /// Returns the status of a path, or `None` if it does not exist.
     async fn stat(&self, path: &str) -> S3Result<Option<FileStatus>>;
+
+    /// Decides whether a listing continues without a directory that was refused.
+    fn omit(&self, _directory: &str, refusal: S3Error) -> S3Result<()> {
+        Err(refusal)
+    }
 }
 
 /// How far a directory has been read.
@@ -138,14 +143,7 @@ pub(crate) async fn list(
     }
     walk.enter(start.to_owned()).await?;
     let mut scanned = 0;
-    loop {
-        let (key, status) = match walk.next().await {
-            Ok(Some(next)) => next,
-            Ok(None) => return Ok((found, None)),
-            // This page is complete. The error belongs to the next one.
-            Err(error) if is_refusal(&error) && found.len() == query.limit => break,
-            Err(error) => return Err(error),
-        };
+    while let Some((key, status)) = walk.next().await? {
         scanned += 1;
         let common = query.common(&key);
         let is_listed =
@@ -158,15 +156,15 @@ pub(crate) async fn list(
             continue;
         }
         if found.len() == query.limit {
-            break;
+            let last = found.last().map(|last| last.key().to_owned());
+            return Ok((found, last));
         }
         found.push(match common {
             Some(common) => Listed::Common(common.to_owned()),
             None => Listed::Object(key, Box::new(status)),
         });
     }
-    let last = found.last().map(|last| last.key().to_owned());
-    Ok((found, last))
+    Ok((found, None))
 }
 
 impl ListQuery {
@@ -271,7 +269,15 @@ impl Walk<'_> {
                     continue;
                 }
                 let (directory, after) = (level.key.clone(), level.last.clone());
-                let (entries, next) = self.directories.page_from(&self.path(&directory), &after).await?;
+                let path = self.path(&directory);
+                let (entries, next) = match self.directories.page_from(&path, &after).await {
+                    // One private directory must not fail every listing of a shared bucket, and S3 has no
+                    // partial success. Only a listing of that directory itself fails.
+                    Err(error) if is_refusal(&error) && !self.query.prefix.starts_with(&*directory) => {
+                        self.directories.omit(&path, error).map(|()| (Vec::new(), None))?
+                    }
+                    page => page?,
+                };
                 let Some(level) = self.levels.last_mut() else { continue };
                 level.is_exhausted = next.is_none();
                 level.last = next.unwrap_or(after);

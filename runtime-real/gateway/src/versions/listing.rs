@@ -7,7 +7,7 @@ use cairn_client::{ClientError, FileKind, FileStatus, MasterError, MasterReply, 
 use cairn_core_types::page::EntryPage;
 use s3s::dto::*;
 use s3s::xml::Serializer;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use super::version_of;
 use crate::access::User;
@@ -112,6 +112,11 @@ impl<'a> WithHistory<'a> {
 
 #[async_trait]
 impl Directories for WithHistory<'_> {
+    fn omit(&self, directory: &str, refusal: S3Error) -> S3Result<()> {
+        let has_withheld_too_many = self.withheld.load(Ordering::Relaxed) > MAX_KEYS_SCANNED;
+        if has_withheld_too_many { Err(refusal) } else { self.user.omit(directory, refusal) }
+    }
+
     async fn page(&self, directory: &str, after: Option<&str>) -> S3Result<EntryPage<FileStatus>> {
         let after = Position { name: after.map(str::to_owned), version: None };
         let (entries, next) = self.read(directory, &after, PAGE).await?;

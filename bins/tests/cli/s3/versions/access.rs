@@ -73,7 +73,7 @@ fn listing_reveals_no_name_in_a_directory_that_the_user_may_not_list() {
     };
     assert_hidden();
     assert_eq!(
-        ["", "&delimiter=/"].map(|query| eve.code("GET", &format!("/team?versions{query}"))),
+        ["&prefix=bob/", ""].map(|query| eve.code("GET", &format!("/team?versions{query}"))),
         [DENIED, "200"]
     );
     assert_eq!(eve.version("GET", "bob/secret", "null").code(), DENIED);
