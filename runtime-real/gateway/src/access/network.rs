@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Once;
 
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
@@ -57,6 +58,15 @@ impl Source {
     pub(crate) fn of(peer: IpAddr, head: &Parts, proxies: &[Network]) -> S3Result<Source> {
         let headers = &head.headers;
         let is_proxy = |address| proxies.iter().any(|proxy| proxy.contains(address));
+        if !is_proxy(peer) && headers.contains_key("x-forwarded-for") {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "S3: {peer} sends X-Forwarded-For, but policies see its own address; if it is a proxy, \
+                     name it with --trusted-proxy"
+                )
+            });
+        }
         // Each proxy appends the address of its peer, so only the end of the list is trustworthy.
         let mut address = peer;
         let mut hops = header_values_reversed(headers, "x-forwarded-for");
