@@ -1,6 +1,6 @@
 //! What a versioned bucket rejects, also from root (rule V6 of `docs/internals/versioning.md`).
 
-use cairn_core::message::HISTORY_DIRECTORY;
+use cairn_core::message::{HISTORY_DIRECTORY, Xattr};
 
 use super::lookup::ancestors;
 use super::versions::{history_of, is_reserved};
@@ -100,6 +100,9 @@ impl State {
             | Call::Make { path, .. }
             | Call::MakeUnnamed { directory: path } => !self.is_guarded(path),
             Call::Stream { path, .. } => !self.is_guarded(path) && is_writable(path),
+            Call::Xattr { path, name, .. } if name.starts_with(Xattr::TRUSTED) && self.is_directory(path) => {
+                is_writable(path) || !self.is_in_history(path)
+            }
             Call::Edit { file, .. }
             | Call::Append { file, .. }
             | Call::Xattr { path: file, .. }
