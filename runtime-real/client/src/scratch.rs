@@ -9,6 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::{Boxed, Cluster, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A new leader needs a moment to locate replicas. Waiting longer for lost data would stall a mount's other
+/// renames, because the kernel serializes them.
+const MISSING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Waits until the data at and below `path` that was moved or copied out of `scratch` would survive a
@@ -28,6 +31,11 @@ impl Cluster {
             if unsafe_chunks == 0 {
                 let Some(next) = page.next else { return Ok(()) };
                 after = Some(next);
+            } else if page.missing > 0 && last_progress.elapsed() >= MISSING_TIMEOUT.min(timeout) {
+                return Err(ClientError::Timeout(format!(
+                    "{path} exists, but {} of its chunks are on no live chunkserver; see `cairn fsck`",
+                    page.missing
+                )));
             } else if last_progress.elapsed() < timeout {
                 sleep(POLL_INTERVAL).await;
             } else {

@@ -64,6 +64,22 @@ fn deny_of_an_earlier_release_is_marked_when_a_gateway_starts() {
 }
 
 #[test]
+fn mark_that_a_snapshot_lacks_returns_after_its_restore() {
+    let (cluster, _gateway, ann) = start_with_bucket("team");
+    ann.put_all(&["secret"]);
+    cluster.cairn(&["snapshot", "create", "/team", "before"]).ok();
+    deny(&ann, "/secret");
+    cluster.cairn(&["snapshot", "restore", "/team", "before"]).ok();
+    until("the bucket is marked again", || {
+        assert_eq!(read_secret(&ann), DENIED);
+        with_client(&cluster, "root", async |client| {
+            let directory = client.stat("/team").await.unwrap().node;
+            client.xattrs(directory).await.unwrap().iter().any(|xattr| xattr.name == MARK)
+        })
+    });
+}
+
+#[test]
 fn each_side_of_a_mirror_needs_a_policy_as_recent_as_the_others_deny() {
     let (east, _east_gateway, in_east) = start_with_bucket("team");
     in_east.put_all(&["secret"]);

@@ -4,6 +4,7 @@
 //! Settings that fit are the file's object metadata, so that reading and changing them needs no chunkserver.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cairn_client::{ClientError, FileId, FileStatus, Identity, MasterError, MasterRequest, Replaces};
 use cairn_core_types::config::MAX_OBJECT_METADATA_BYTES;
@@ -30,6 +31,8 @@ pub(crate) const DIRECTORY: &str = "buckets";
 pub(crate) const DIRECTORY_MODE: u16 = 0o700;
 /// The maximum size of a bucket's settings, which every gateway holds in memory.
 const MAX_BYTES: usize = 1024 * 1024;
+/// Stale reads must go on while there is no leader.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const FILE_MODE: u16 = 0o600;
 /// The mode of a file whose bucket is missing. Its change time says when that was noticed.
 const ORPHAN_MODE: u16 = 0o400;
@@ -136,7 +139,12 @@ impl Buckets {
 
     /// Reads a bucket's settings, bypassing the cache.
     pub(crate) async fn load(&self, directory: FileId) -> cairn_client::Result<Settings> {
-        let Stored { documents, is_policy_missing, .. } = self.read(directory).await?;
+        let stored = self.read(directory).await?;
+        // An earlier release may have set the policy, or the restore of a snapshot may have removed the mark. The
+        // next sweep repeats this if it fails.
+        let _ =
+            tokio::time::timeout(MARK_TIMEOUT, Box::pin(self.mark(directory, &stored, Purpose::Other))).await;
+        let Stored { documents, is_policy_missing, .. } = stored;
         let settings = Settings::new(documents).map_err(|error| unreadable(&self.path(directory), error))?;
         Ok(Settings { is_policy_missing, ..settings })
     }
