@@ -50,7 +50,7 @@ impl Machine for Master {
         // A serving master wakes for each background step, so it was not running if it is this late.
         let lateness = now.since(self.cx.now + self.cx.tick());
         if self.is_ready() && lateness > ms(self.cx.config.heartbeat_ms) {
-            self.cluster.servers.on_master_paused(lateness);
+            self.cluster.servers.grant_grace(now + lateness.min(ms(self.cx.config.dead_after_ms / 2)));
         }
         self.cx.now = now;
         self.cx.started.get_or_insert(now);

@@ -200,10 +200,10 @@ pub(super) enum Admission {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Servers {
     map: BTreeMap<ServerId, Server>,
-    /// The `last_heard` of each live server, less what `paused` was then.
+    /// The `last_heard` of each live server.
     live_heard: Timers<ServerId>,
-    /// The total time in which this master did not run, and so could hear no server.
-    paused: Span,
+    /// No server is declared dead before this time.
+    grace_end: Time,
     /// The server whose session each connection carries. Other connections may only register.
     by_peer: BTreeMap<Peer, ServerId>,
     /// Registrations that wait because another process has the session.
@@ -333,7 +333,7 @@ impl Servers {
             is_drained: false,
             liveness_check: None,
         };
-        self.live_heard.set(request.server, now - self.paused);
+        self.live_heard.set(request.server, now);
         let replaced = self.map.insert(request.server, server).and_then(|old| old.peer);
         if let Some(peer) = &replaced {
             self.by_peer.remove(peer);
@@ -360,7 +360,7 @@ impl Servers {
         let Some(entry) = self.map.get_mut(&server).filter(|entry| !entry.live) else { return false };
         entry.live = true;
         entry.last_heard = now;
-        self.live_heard.set(server, now - self.paused);
+        self.live_heard.set(server, now);
         true
     }
 
@@ -378,7 +378,7 @@ impl Servers {
         let entry = self.map.get_mut(&server)?;
         entry.last_heard = now;
         if entry.live {
-            self.live_heard.set(server, now - self.paused);
+            self.live_heard.set(server, now);
         }
         entry.volumes = volumes;
         entry.reserved.clear();
@@ -436,14 +436,15 @@ impl Servers {
         !self.contenders.is_empty()
     }
 
-    /// Keeps a pause of this master from counting as the silence of servers.
-    pub(super) fn on_master_paused(&mut self, span: Span) {
-        self.paused = self.paused + span;
+    /// Gives the servers time to be heard, because this master has been paused.
+    pub(super) fn grant_grace(&mut self, until: Time) {
+        self.grace_end = self.grace_end.max(until);
     }
 
     /// Returns the live servers that have been silent for `dead_after`, ordered by id.
     pub(super) fn silent(&self, now: Time, dead_after: Span) -> Vec<ServerId> {
-        let mut silent = Vec::from_iter(self.live_heard.due(|heard| now >= heard + self.paused + dead_after));
+        let is_due = |heard: Time| now >= self.grace_end.max(heard + dead_after);
+        let mut silent: Vec<ServerId> = self.live_heard.due(is_due).collect();
         silent.sort_unstable();
         silent
     }
@@ -492,7 +493,7 @@ impl Servers {
 
     /// Returns when the next server will be declared dead if it stays silent.
     pub(super) fn next_death(&self, dead_after: Span) -> Option<Time> {
-        self.live_heard.earliest().map(|heard| heard + self.paused + dead_after)
+        self.live_heard.earliest().map(|heard| self.grace_end.max(heard + dead_after))
     }
 
     /// Releases the reservations on volumes that would have `floor` bytes free without them. Returns whether

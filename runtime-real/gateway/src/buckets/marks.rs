@@ -127,7 +127,7 @@ impl Buckets {
         }
         let hash = policy_hash(&stored.documents).filter(|_| has_deny(&stored.documents));
         let is_outdated = match &stored.mark {
-            // It stays while nobody changes the policy here, so that its origin is served after a failback.
+            // It stays while the policy is not changed here, so that its origin is served after a failback.
             Some(mark) if !mark.is_of(cluster, directory) => purpose == Purpose::Policy,
             mark => mark.as_ref().map(|mark| &mark.policy_hash) != hash.as_ref(),
         };

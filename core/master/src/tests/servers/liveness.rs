@@ -31,7 +31,8 @@ fn pause_of_the_master_does_not_count_as_the_silence_of_servers() {
     f.node(2).is_running = false;
     skip(&mut f.rig, 10 * DEAD_AFTER);
     assert!(logged(&f.rig, "is dead").is_empty());
-    assert_eq!(f.time_until(|f| !server_status(f, 2).unwrap().live), Some(DEAD_AFTER - STEP));
+    let waited = f.time_until(|f| !server_status(f, 2).unwrap().live).unwrap();
+    assert!(waited.abs_diff(DEAD_AFTER / 2) <= STEP, "{waited}");
     assert_eq!(logged(&f.rig, "is dead").len(), 1);
 }
 
