@@ -236,7 +236,7 @@ class ClusterTree(Tree):
 
 
 def copied_bits(path: PathLike) -> int:
-    """Returns the mode bits that a copy of a local file may have, so that nobody gains what its ACL denies."""
+    """Returns the mode bits that a copy of a local file may have, so that no user gains what its ACL denies."""
     try:
         acl = os.getxattr(path, "system.posix_acl_access")
     except (OSError, AttributeError):  # only Linux has the function

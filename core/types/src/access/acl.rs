@@ -185,7 +185,7 @@ fn class_bits(mode: u16, shift: u32) -> u8 {
 }
 
 /// Narrows the mode of a node with an ACL to what it may be without one. The group bits are the mask, which may
-/// grant more than the `owning_group` has. Whoever has a `named` entry will count among the others, and a
+/// grant more than the `owning_group` has. The subject of a `named` entry will count as other, and a
 /// named user may be in the group.
 fn limit_mode(mode: u16, owning_group: u8, named: impl Iterator<Item = (Qualifier, u8)>) -> u16 {
     let mask = class_bits(mode, 3);
@@ -246,7 +246,7 @@ impl Permissions<'_> {
         self.mode >> 3 & self.acl.map_or(7, |acl| u16::from(acl.group)) & 7
     }
 
-    /// Returns the mode for a copy that does not get the ACL, and must give nobody more rights.
+    /// Returns the mode for a copy that does not get the ACL, and must give no user more rights.
     pub fn mode_without_acl(&self) -> u16 {
         let Some(acl) = self.acl else { return self.mode };
         limit_mode(self.mode, acl.group, acl.named().map(|(qualifier, _, bits)| (qualifier, bits)))

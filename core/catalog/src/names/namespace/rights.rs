@@ -10,7 +10,7 @@ use crate::names::permission;
 use cairn_core_types::access::acl::Permissions;
 use cairn_core_types::message::Identity;
 
-/// The attributes of a node that decide who may access it.
+/// The attributes of a node that decide access to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct NodeRights {
     owner: NameId,
