@@ -4,7 +4,7 @@
 //! - A directory whose policy has a Deny is marked. Without that policy, the bucket is not served.
 //! - A settings file is labeled with its cluster. In another one, its number is that of some other directory.
 //!
-//! Gateways of earlier releases write neither, so a sweep adds what is missing.
+//! Gateways of earlier releases write neither, so a sweep adds the marks, and the next change the label.
 
 use cairn_client::{ClientError, FileId, FileStatus, MasterError, Reason};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,8 @@ pub(super) enum Label {
 pub(super) enum Purpose {
     /// The policy is set or deleted, which replaces one that is missing.
     Policy,
+    /// They are only read. A file of an earlier release stays exactly as it is.
+    Read,
     Other,
 }
 
@@ -122,7 +124,7 @@ impl Buckets {
     ) -> cairn_client::Result<()> {
         let Some((file, label)) = stored.own_file() else { return Ok(()) };
         let cluster = self.cluster_id().await?;
-        if label == Label::Absent {
+        if label == Label::Absent && purpose != Purpose::Read {
             self.set_xattr(file.node, LABEL_XATTR, Some(cluster.to_string().into_bytes())).await?;
         }
         let hash = policy_hash(&stored.documents).filter(|_| has_deny(&stored.documents));
@@ -146,7 +148,7 @@ impl Buckets {
             let Some(directory) = directory_of(&file.path) else { continue };
             // One bucket's unreadable settings must not leave the others unmarked.
             if let Ok(stored) = self.read(directory).await {
-                self.mark(directory, &stored, Purpose::Other).await?;
+                self.mark(directory, &stored, Purpose::Read).await?;
             }
         }
         Ok(())

@@ -143,7 +143,7 @@ impl Buckets {
         // An earlier release may have set the policy, or the restore of a snapshot may have removed the mark. The
         // next sweep repeats this if it fails.
         let _ =
-            tokio::time::timeout(MARK_TIMEOUT, Box::pin(self.mark(directory, &stored, Purpose::Other))).await;
+            tokio::time::timeout(MARK_TIMEOUT, Box::pin(self.mark(directory, &stored, Purpose::Read))).await;
         let Stored { documents, is_policy_missing, .. } = stored;
         let settings = Settings::new(documents).map_err(|error| unreadable(&self.path(directory), error))?;
         Ok(Settings { is_policy_missing, ..settings })
