@@ -300,7 +300,7 @@ impl S3 for Store {
         let rules = rules
             .ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "the bucket has no lifecycle rules"))?;
         respond(GetBucketLifecycleConfigurationOutput {
-            rules: Some(from_xml::<BucketLifecycleConfiguration>(&rules.text)?.rules),
+            rules: Some(self.effective_rules(&req.extensions, &rules).await?),
             transition_default_minimum_object_size: Some(minimum_size(&rules)),
         })
     }

@@ -65,6 +65,30 @@ fn pass_moves_what_the_preview_lists_to_the_trash() {
 }
 
 #[test]
+fn void_rules_are_reported_as_disabled_until_they_are_set_again() {
+    let mut cluster = Daemons::start(3);
+    let ann = key(&cluster, "ann");
+    require_authentication(&mut cluster);
+    join_as_user(&cluster, &["ann"]);
+    let gateway = cluster.gateway("gateway");
+    let root = Client::new(&gateway, "logs", Some(&key(&cluster, "root")));
+    assert_eq!(root.code("PUT", "/logs"), "200");
+    let enable = || assert_eq!(put_rules(&root, "Enabled", &[("old/", LONG_AGO)]).status, 200);
+    let rules = |client: &Client| client.call("GET", "/logs?lifecycle", &[], b"").text();
+    enable();
+    let enabled = rules(&root);
+    assert_contains(&enabled, "<Status>Enabled</Status>");
+    let disabled = enabled.replace("Enabled", "Disabled");
+
+    cluster.cairn(&["chown", "ann", "/logs"]).ok();
+    assert_eq!(rules(&Client::new(&gateway, "logs", Some(&ann))), disabled);
+    enable();
+    assert_eq!(rules(&root), enabled);
+    cluster.cairn(&["revoke", "ann"]).ok();
+    until("the rules of a revoked owner are disabled", || rules(&root) == disabled);
+}
+
+#[test]
 fn pass_spares_open_files_and_removes_incomplete_uploads() {
     let (cluster, mut gateway, ann) = start_with_bucket("logs");
     gateway.restart_with(&SHORT_DAY);

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use axum::http::Extensions;
-use s3s::dto::{BucketLifecycleConfiguration, TransitionDefaultMinimumObjectSize as MinimumSize};
+use s3s::dto::{
+    BucketLifecycleConfiguration, ExpirationStatus, LifecycleRule,
+    TransitionDefaultMinimumObjectSize as MinimumSize,
+};
 use s3s::{S3Result, s3_error};
 
 use super::storage::{Documents, Stamped, directory_of, from_xml, to_xml};
@@ -80,6 +83,25 @@ impl Store {
             }
         }
         Ok(to_xml(&configuration)? + suffix)
+    }
+
+    /// Returns the stored lifecycle rules of a request's bucket. Void rules are `Disabled`, the only status
+    /// with which S3 can say that no pass applies them.
+    pub(crate) async fn effective_rules(
+        &self,
+        request: &Extensions,
+        stored: &Stamped,
+    ) -> S3Result<Vec<LifecycleRule>> {
+        let mut rules = from_xml::<BucketLifecycleConfiguration>(&stored.text)?.rules;
+        let owner = stored.identity();
+        let is_void = owner.user != User::of(request)?.admitted_bucket()?.status.owner
+            || self.keys.current(&owner).await.map_err(|error| s3_error_for(error, ""))?.is_none();
+        if is_void {
+            for rule in &mut rules {
+                rule.status = ExpirationStatus::from_static(ExpirationStatus::DISABLED);
+            }
+        }
+        Ok(rules)
     }
 
     /// Returns the first mistake in a policy. Without one, warns of denied users that do not exist yet.

@@ -86,7 +86,7 @@ impl Stored {
 }
 
 impl Stamped {
-    fn identity(&self) -> Identity {
+    pub(super) fn identity(&self) -> Identity {
         Identity { user: self.owner.clone(), groups: self.groups.clone() }
     }
 }
