@@ -26,6 +26,7 @@ mod settings;
 mod shared_directories;
 mod small_objects;
 mod standbys;
+mod startup;
 mod state_directory;
 mod stepping;
 mod versions;
