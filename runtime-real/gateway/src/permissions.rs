@@ -202,10 +202,9 @@ async fn change_public(
     }
     let metadata = ObjectMetadata::of(&status);
     let (mode, private_mode) = if public {
-        (
-            status.mode | PUBLIC_BIT | SHARED_BITS,
-            Some(metadata.private_mode.unwrap_or(status.mode & !PUBLIC_BIT)),
-        )
+        // The recorded mode outlasts a `chmod`, and must not bring back the access that it removed.
+        let private_mode = metadata.private_mode.unwrap_or(status.mode) & status.mode & !PUBLIC_BIT;
+        (status.mode | PUBLIC_BIT | SHARED_BITS, Some(private_mode))
     } else {
         // Remove the permissions that making the bucket public had added.
         (status.mode & !PUBLIC_BIT & !(SHARED_BITS & !metadata.private_mode.unwrap_or(SHARED_BITS)), None)

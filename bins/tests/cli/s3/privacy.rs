@@ -157,4 +157,11 @@ fn only_the_owner_can_make_a_bucket_public() {
     assert_eq!(anonymous_status(), 403);
     let status = cluster.json(&["stat", "/photos"]);
     assert_eq!(status["mode"], "0700", "other users with keys lose access too");
+    // The mode from before an earlier time as a public bucket does not return.
+    for mode in ["755", "700"] {
+        cluster.cairn(&["--user", "ann", "chmod", mode, "/photos"]).ok();
+        public("ann", &[]).ok();
+    }
+    public("ann", &["--off"]).ok();
+    assert_eq!(cluster.json(&["stat", "/photos"])["mode"], "0700");
 }
