@@ -123,3 +123,20 @@ fn copy_of_a_scratch_file_is_on_disk_when_it_is_acknowledged() {
     assert_eq!(ann.call("PUT", "/team/kept", &source, b"").status, 200);
     assert!(on_disk("/team/kept") >= 2);
 }
+
+#[test]
+fn listed_file_whose_key_is_too_long_is_not_reported_as_deleted() {
+    let (cluster, _gateway, ann) = start_with_bucket("deep");
+    let directory = format!("{}/", "d".repeat(250)).repeat(5);
+    cluster.cairn(&["mkdir", "-p", format!("/deep/{directory}").trim_end_matches('/')]).ok();
+    let key = format!("{directory}file");
+    cluster.put(&format!("/deep/{key}"), b"stays");
+    assert_contains(&ann.call("GET", "/deep", &[], b"").text(), &key);
+    let delete = |key: &str| {
+        let body = format!("<Delete><Object><Key>{key}</Key></Object></Delete>");
+        ann.call("POST", "/deep?delete", &[], body.as_bytes()).text()
+    };
+    assert_contains(&delete(&key), "<Code>KeyTooLongError</Code>");
+    // No file can have this name.
+    assert_contains(&delete(&"f".repeat(300)), "<Deleted>");
+}

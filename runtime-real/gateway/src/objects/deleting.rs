@@ -17,7 +17,7 @@ use crate::checks::MAX_KEYS;
 use crate::conditions::Conditions;
 use crate::disconnects::Change;
 use crate::errors::s3_error_for;
-use crate::names::ObjectPath;
+use crate::names::{MAX_KEY, ObjectPath};
 use crate::responses::{ApiResult, respond};
 use crate::store::{ATTEMPTS, Store, parent};
 use crate::versions::deleting::{Deletion, Removal, remove_versions};
@@ -110,7 +110,8 @@ pub(crate) async fn delete_objects(
             Ok(object_path) => object_path,
             // Another interface may have stored a file under this key.
             Err(error)
-                if *error.code() == S3ErrorCode::KeyTooLongError && found.status.versioning.is_some() =>
+                if *error.code() == S3ErrorCode::KeyTooLongError
+                    && (object.key.len() > MAX_KEY || found.status.versioning.is_some()) =>
             {
                 return Remaining::Nothing(Err(error));
             }
