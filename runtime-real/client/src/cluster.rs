@@ -21,6 +21,7 @@ use crate::edit::Recent;
 use crate::features::KnownLevel;
 use crate::holds::Holds;
 use crate::host::HostOptions;
+use crate::scratch::KnownClasses;
 use cairn_node::connection::Budget;
 use cairn_node::entropy::random_u64;
 use cairn_node::environment::Node;
@@ -35,6 +36,8 @@ pub struct Cluster {
     client: Arc<Handle>,
     /// Overrides the identity given when connecting.
     identity: Option<Arc<Identity>>,
+    /// See [`Cluster::without_copy_waits`].
+    waits_for_copies: bool,
 }
 
 #[derive(Debug)]
@@ -49,6 +52,7 @@ struct Handle {
     recent: Mutex<Recent>,
     clock: Arc<HostClock>,
     level: KnownLevel,
+    classes: KnownClasses,
     holds: Arc<Holds>,
     orphaned_queue: Mutex<Option<tokio::sync::oneshot::Receiver<QueueReport>>>,
 }
@@ -180,10 +184,12 @@ impl ClusterBuilder {
                 recent,
                 clock,
                 level,
+                classes: KnownClasses::default(),
                 holds: Holds::new(),
                 orphaned_queue,
             }),
             identity: None,
+            waits_for_copies: true,
         }
     }
 }
@@ -239,7 +245,23 @@ impl Cluster {
     /// Returns a handle that shares this one's connections but acts as another user, for all its requests and
     /// the files that it opens or creates. Intended for gateways and services that act for many users.
     pub fn with_identity(&self, identity: Identity) -> Cluster {
-        Cluster { client: self.client.clone(), identity: Some(Arc::new(identity)) }
+        Cluster { identity: Some(Arc::new(identity)), ..self.clone() }
+    }
+
+    /// Returns a handle that acts as the identity given when connecting.
+    pub(super) fn with_own_identity(&self) -> Cluster {
+        Cluster { identity: None, ..self.clone() }
+    }
+
+    /// Returns a handle for a caller that itself waits for what it copies or restores out of `scratch`, such as
+    /// once for many files. Renames still wait, but look up their source's class in a cache.
+    #[doc(hidden)]
+    pub fn without_copy_waits(&self) -> Cluster {
+        Cluster { waits_for_copies: false, ..self.clone() }
+    }
+
+    pub(super) fn waits_for_copies(&self) -> bool {
+        self.waits_for_copies
     }
 
     /// Returns the identity that this handle acts as.
@@ -310,6 +332,10 @@ impl Cluster {
 
     pub(super) fn holds(&self) -> &Arc<Holds> {
         &self.client.holds
+    }
+
+    pub(super) fn known_classes(&self) -> &KnownClasses {
+        &self.client.classes
     }
 
     pub(super) fn known_level(&self) -> &KnownLevel {

@@ -79,6 +79,8 @@ pub use cairn_core_client::locations::{BlockLocation, LocatedStatus, ReplicaLoca
 pub use cairn_core_client::mirror::{
     CycleReport, MirrorError, MirrorOptions, Mismatch, MismatchKind, Side, VerifyReport,
 };
+#[doc(hidden)]
+pub use cairn_core_types::access::acl::xattr::mode_without_acl;
 pub use cairn_core_types::access::acl::{Acl, ExtendedAcl};
 pub use cairn_core_types::config::ClientConfig;
 pub use cairn_core_types::erasure::Code;
@@ -114,6 +116,8 @@ pub use locations::LocatedListing;
 pub use mirror::Mirror;
 pub use namespace::{FsckScan, Listing, TrashListing};
 pub use reader::FileReader;
+#[doc(hidden)]
+pub use scratch::ClassMap;
 pub use snapshots::{BorrowedSnapshot, Differences};
 pub use stream::{OpenStream, StreamWriter};
 pub use tree_copy::{CopiedEntry, CopyError, TreeCopy};

@@ -32,6 +32,13 @@ fn next_batch(files: &mut std::iter::Peekable<impl Iterator<Item = FileToDelete>
     batch
 }
 
+fn into_status(reply: MasterReply) -> FileStatus {
+    match reply {
+        MasterReply::Status(status) => status,
+        other => unreachable!("unexpected response instead of a file status: {other:?}"),
+    }
+}
+
 impl Cluster {
     /// Creates a directory. With `parents`, also creates missing ancestors and succeeds if the directory
     /// exists.
@@ -246,7 +253,7 @@ impl Cluster {
         to: Option<String>,
     ) -> Result<String> {
         match self.master(MasterRequest::Restore { entry, path: path.into(), to }).await? {
-            MasterReply::Restored(path) => Ok(path),
+            MasterReply::Restored(path) => self.wait_for_restore(&path).await.map(|()| path),
             other => unreachable!("unexpected response to Restore: {other:?}"),
         }
     }
@@ -262,8 +269,9 @@ impl Cluster {
     ) -> Result<FileStatus> {
         let sources = sources.into_iter().map(Into::into).collect();
         let to = to.into();
-        let concat =
-            |sources| self.file_status(MasterRequest::Concat { sources, to: to.clone(), replace, mode });
+        let concat = |sources: Vec<String>| {
+            self.copy_files(sources.clone(), MasterRequest::Concat { sources, to: to.clone(), replace, mode })
+        };
         self.through_links(sources, concat).await
     }
 
@@ -275,9 +283,10 @@ impl Cluster {
         target: impl Into<String>,
         sources: impl IntoIterator<Item = S>,
     ) -> Result<FileStatus> {
-        let files = std::iter::once(target.into()).chain(sources.into_iter().map(Into::into)).collect();
+        let files: Vec<_> =
+            std::iter::once(target.into()).chain(sources.into_iter().map(Into::into)).collect();
         self.require_level(cairn_core_types::levels::STREAMS, "concatenating into a file").await?;
-        self.file_status(MasterRequest::ConcatInto { files }).await
+        self.copy_files(files.clone(), MasterRequest::ConcatInto { files }).await
     }
 
     /// Atomically renames a finished file and attaches object metadata, which Cairn does not interpret and
@@ -292,7 +301,7 @@ impl Cluster {
         let from = from.into();
         let to = to.into();
         let notes = notes.into();
-        self.file_status(MasterRequest::Publish { from, to, replaces, notes }).await
+        self.change_names(MasterRequest::Publish { from, to, replaces, notes }).await.map(into_status)
     }
 
     /// Like [`Cluster::publish`], but the file also gets the group, mode and ACL that a file created at `to`
@@ -309,7 +318,9 @@ impl Cluster {
         let from = from.into();
         let to = to.into();
         let notes = notes.into();
-        self.file_status(MasterRequest::PublishNew { from, to, replaces, notes, mode }).await
+        self.change_names(MasterRequest::PublishNew { from, to, replaces, notes, mode })
+            .await
+            .map(into_status)
     }
 
     /// Changes permission bits.
@@ -412,12 +423,7 @@ impl Cluster {
     /// Sends a request whose response is a file's status.
     #[doc(hidden)]
     pub fn file_status(&self, request: MasterRequest) -> Boxed<'_, FileStatus> {
-        Box::pin(async move {
-            match self.master(request).await? {
-                MasterReply::Status(status) => Ok(status),
-                other => unreachable!("unexpected response instead of a file status: {other:?}"),
-            }
-        })
+        Box::pin(async move { self.master(request).await.map(into_status) })
     }
 
     pub(crate) async fn execute(&self, request: MasterRequest) -> Result<()> {

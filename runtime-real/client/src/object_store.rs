@@ -306,8 +306,10 @@ impl ObjectStore for CairnStore {
         let source = self.path(from);
         let target = self.path(to);
         let replace = matches!(options.mode, CopyMode::Overwrite);
-        self.with_parents(to, || self.cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE)).await?;
-        self.cluster.wait_if_left_scratch(&status, &target).await.map_err(|error| to_store_error(to, error))
+        let cluster = self.cluster.without_copy_waits();
+        let copy =
+            self.with_parents(to, || cluster.concat([&source], &target, replace, DEFAULT_FILE_MODE)).await?;
+        cluster.wait_if_left_scratch(&status, &copy).await.map_err(|error| to_store_error(to, error))
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> object_store::Result<()> {

@@ -1,11 +1,15 @@
 //! Waits for data that has left the storage class `scratch`.
 
+mod class_map;
+
 use std::time::Duration;
 
 use cairn_core_types::error::{ClientError, MasterError};
-use cairn_core_types::message::{FileStatus, MasterReply, MasterRequest};
+use cairn_core_types::message::{FileStatus, MasterReply, MasterRequest, Replaces};
 use tokio::time::{Instant, sleep};
 
+pub use self::class_map::ClassMap;
+pub(crate) use self::class_map::KnownClasses;
 use super::{Boxed, Cluster, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,6 +21,8 @@ impl Cluster {
     /// Waits until the data at and below `path` that was moved or copied out of `scratch` would survive a
     /// power loss. Fails with [`ClientError::Timeout`] if no chunk leaves memory within the client's timeout,
     /// or if one stays without a live replica.
+    ///
+    /// Renames, links, copies and restores do this themselves. It is needed after [`Cluster::set_class`].
     pub async fn wait_until_on_disk(&self, path: &str) -> Result<()> {
         let timeout = Duration::from_millis(self.tuning().operation_deadline_ms);
         let mut after = None;
@@ -46,43 +52,78 @@ impl Cluster {
         }
     }
 
-    /// Waits for the disks if `source`, which has been moved or copied to `to`, has thereby left `scratch`.
+    /// Whether any data at or below `path` has yet to leave memory. This is the only way to tell for data from
+    /// a snapshot or the trash, which keeps the class that it once had.
     #[doc(hidden)]
-    pub async fn wait_if_left_scratch(&self, source: &FileStatus, to: &str) -> Result<()> {
-        if source.pack_key.is_scratch() { self.wait_unless_scratch(to).await } else { Ok(()) }
+    pub async fn has_data_to_persist(&self, path: &str) -> Result<bool> {
+        let mut after = None;
+        loop {
+            let page = match self.class_progress(path, after).await {
+                Err(error) if leaves_nothing_to_await(&error) => return Ok(false),
+                page => page?,
+            };
+            if page.in_memory > 0 || page.next.is_none() {
+                return Ok(page.in_memory > 0);
+            }
+            after = page.next;
+        }
     }
 
-    async fn wait_unless_scratch(&self, path: &str) -> Result<()> {
-        let waited = match self.stat(path).await {
-            Ok(status) if status.pack_key.is_scratch() => Ok(()),
-            Ok(_) => self.wait_until_on_disk(path).await,
-            Err(error) => Err(error),
-        };
-        match waited {
-            // Another client has moved or deleted it since, or the master is too old to report progress.
-            Err(ClientError::Master(MasterError::NotFound(_) | MasterError::Protocol(_))) => Ok(()),
+    /// Waits for the disks if `copy`, which shares the data of `source`, has taken it out of `scratch`.
+    #[doc(hidden)]
+    pub async fn wait_if_left_scratch(&self, source: &FileStatus, copy: &FileStatus) -> Result<()> {
+        self.wait_for_copy(Origin::of(source), copy).await
+    }
+
+    async fn wait_for_copy(&self, origin: Origin, copy: &FileStatus) -> Result<()> {
+        if copy.pack_key.is_scratch() { Ok(()) } else { self.wait_for_data(origin, &copy.path).await }
+    }
+
+    /// Waits until the data that has come to `path` from `origin` is as durable as its class promises.
+    pub(crate) async fn wait_for_data(&self, origin: Origin, path: &str) -> Result<()> {
+        // Durable data is not awaited, so that its missing chunks do not fail the call.
+        if origin == Origin::Durable || origin == Origin::Unknown && !self.has_data_to_persist(path).await? {
+            return Ok(());
+        }
+        match self.wait_until_on_disk(path).await {
+            Err(error) if leaves_nothing_to_await(&error) => Ok(()),
             waited => waited,
         }
+    }
+
+    pub(crate) async fn wait_for_restore(&self, path: &str) -> Result<()> {
+        if self.waits_for_copies() { self.wait_for_data(Origin::Unknown, path).await } else { Ok(()) }
+    }
+
+    /// Sends a request that copies the files `sources`, and waits until what it takes out of `scratch` is on
+    /// disk.
+    pub(crate) fn copy_files(&self, sources: Vec<String>, request: MasterRequest) -> Boxed<'_, FileStatus> {
+        if !self.waits_for_copies() {
+            return self.file_status(request);
+        }
+        Box::pin(async move {
+            let (classes, copy) = tokio::join!(self.class_map(), self.file_status(request));
+            let copy = copy?;
+            let origin_of = |source: &String| match &classes {
+                Ok(classes) => Origin::at(source, classes.may_be_scratch(source)),
+                Err(_) => Origin::Unknown,
+            };
+            let origin = sources.iter().map(origin_of).max().unwrap_or(Origin::Durable);
+            self.wait_for_copy(origin, &copy).await?;
+            Ok(copy)
+        })
     }
 
     /// Sends a request that renames files, and waits until what it takes out of `scratch` is on disk.
     #[doc(hidden)]
     pub fn change_names(&self, request: MasterRequest) -> Boxed<'_, MasterReply> {
-        let moves = match &request {
-            MasterRequest::Rename { from, to, .. } | MasterRequest::Move { from, to, .. } => {
-                vec![(from.clone(), to.clone())]
-            }
-            MasterRequest::Exchange { first, second } => {
-                vec![(first.clone(), second.clone()), (second.clone(), first.clone())]
-            }
-            _ => Vec::new(),
-        };
+        let moves = class_changing_moves(&request);
         // A class that is set on the source itself moves with it, so only its directory's class matters. The
         // change does not affect that, so it need not wait for the answer.
         let targets_to_await = async move {
             let mut targets = Vec::new();
-            for (from, to) in moves.into_iter().filter(|(from, to)| parent(from) != parent(to)) {
-                if self.stat(parent(&from)).await.ok().is_none_or(|status| status.pack_key.is_scratch()) {
+            for (from, to) in moves {
+                if self.may_be_scratch(parent(&from)).await {
                     targets.push(to);
                 }
             }
@@ -92,11 +133,72 @@ impl Cluster {
             let (reply, targets) = tokio::join!(self.master(request), targets_to_await);
             let reply = reply?;
             for target in targets {
-                self.wait_unless_scratch(&target).await?;
+                match self.stat(&target).await {
+                    Err(error) if leaves_nothing_to_await(&error) => {}
+                    moved => self.wait_for_copy(Origin::Scratch, &moved?).await?,
+                }
             }
             Ok(reply)
         })
     }
+
+    async fn may_be_scratch(&self, directory: &str) -> bool {
+        if self.waits_for_copies() {
+            self.stat(directory).await.ok().is_none_or(|status| status.pack_key.is_scratch())
+        } else {
+            self.was_scratch(directory).await
+        }
+    }
+}
+
+/// What is known about the class of data before it was moved or copied, by increasing need to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Origin {
+    Durable,
+    Unknown,
+    Scratch,
+}
+
+impl Origin {
+    pub(crate) fn of(source: &FileStatus) -> Origin {
+        Origin::at(&source.path, source.pack_key.is_scratch())
+    }
+
+    fn at(path: &str, is_scratch: bool) -> Origin {
+        if path.split('/').any(|name| name == ".snapshot") {
+            Origin::Unknown
+        } else if is_scratch {
+            Origin::Scratch
+        } else {
+            Origin::Durable
+        }
+    }
+}
+
+/// Whether another client has moved or deleted the path since, or the master is too old to report progress.
+fn leaves_nothing_to_await(error: &ClientError) -> bool {
+    matches!(error, ClientError::Master(MasterError::NotFound(_) | MasterError::Protocol(_)))
+}
+
+/// Returns the source and target of each move in `request` that can change a class: by a new directory, or by
+/// taking over the class of a replaced file.
+fn class_changing_moves(request: &MasterRequest) -> Vec<(String, String)> {
+    let (moves, may_replace) = match request {
+        MasterRequest::Rename { from, to, replace } | MasterRequest::Move { from, to, replace, .. } => {
+            (vec![(from, to)], *replace)
+        }
+        MasterRequest::Publish { from, to, replaces, .. }
+        | MasterRequest::PublishNew { from, to, replaces, .. } => {
+            (vec![(from, to)], *replaces != Replaces::Nothing)
+        }
+        MasterRequest::Exchange { first, second } => (vec![(first, second), (second, first)], false),
+        _ => (Vec::new(), false),
+    };
+    moves
+        .into_iter()
+        .filter(|(from, to)| from != to && (may_replace || parent(from) != parent(to)))
+        .map(|(from, to)| (from.clone(), to.clone()))
+        .collect()
 }
 
 fn parent(path: &str) -> &str {

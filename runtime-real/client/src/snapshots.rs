@@ -27,12 +27,11 @@ impl Cluster {
         name: impl Into<String>,
         keep_as: impl Into<String>,
     ) -> Result<()> {
-        self.execute(MasterRequest::RestoreSnapshot {
-            path: path.into(),
-            name: name.into(),
-            keep_as: keep_as.into(),
-        })
-        .await
+        let path = path.into();
+        let request =
+            MasterRequest::RestoreSnapshot { path: path.clone(), name: name.into(), keep_as: keep_as.into() };
+        self.execute(request).await?;
+        self.wait_for_restore(&path).await
     }
 
     /// Renames a snapshot. If a schedule created it, the schedule no longer deletes it.

@@ -1,9 +1,10 @@
 //! Copies trees within the cluster, with everything that their entries have. No data moves: the copies share
 //! chunks with their sources.
 //!
-//! A copy has three phases. First the entries are created. Then each further name of a hard-linked file is
-//! linked to the copy of its first name. Last the directories get their attributes, deepest first, because
-//! new entries change a directory's time and its final mode may deny access.
+//! A copy has four phases. First the entries are created. Then each further name of a hard-linked file is
+//! linked to the copy of its first name. Then the directories get their attributes, deepest first, because
+//! new entries change a directory's time and its final mode may deny access. Last it waits until the data
+//! that it has taken out of `scratch` is on disk.
 
 mod entry;
 
@@ -16,6 +17,7 @@ use tokio::task::JoinSet;
 
 use self::entry::{Entry, Outcome, Task};
 use super::Cluster;
+use super::scratch::Origin;
 
 /// The maximum number of entries in flight.
 const MAX_CONCURRENCY: usize = 16;
@@ -71,6 +73,10 @@ pub struct TreeCopy {
     deferred_links: Vec<Entry>,
     /// The directories that await their attributes, by depth, each with the status of its copy.
     directories: BTreeMap<usize, Vec<(Entry, FileStatus)>>,
+    /// The top of each tree that has not been awaited yet.
+    tops: Vec<Entry>,
+    /// The least durable origin among all entries.
+    origin: Origin,
 }
 
 impl Cluster {
@@ -94,6 +100,8 @@ impl Cluster {
             copies_by_inode: HashMap::new(),
             deferred_links: Vec::new(),
             directories: BTreeMap::new(),
+            tops: Vec::new(),
+            origin: Origin::Durable,
         };
         copy.and(from, to)
     }
@@ -120,7 +128,7 @@ impl TreeCopy {
     }
 
     /// Waits until the next entry is copied or has failed. Returns `None` at the end. After an error, the
-    /// copy can continue with the other entries.
+    /// copy can continue with the other entries. Data from `scratch` is on disk only at the end.
     pub async fn next_entry(&mut self) -> Option<Result<CopiedEntry, CopyError>> {
         loop {
             if self.running.is_empty() && self.pending.is_empty() {
@@ -137,7 +145,11 @@ impl TreeCopy {
                 Err(_) => Err(CopyError { from: String::new(), error: ClientError::Closed }),
             };
             match outcome {
-                Ok(Outcome::Found(entry)) => self.enqueue(entry),
+                Ok(Outcome::Found(entry)) => {
+                    self.tops.push(entry.clone());
+                    self.enqueue(entry);
+                }
+                Ok(Outcome::OnDisk) => {}
                 Ok(Outcome::Created { entry, copy, children }) => {
                     children.into_iter().rev().for_each(|child| self.enqueue(child));
                     let depth = entry.to.trim_end_matches('/').matches('/').count();
@@ -160,6 +172,7 @@ impl TreeCopy {
     }
 
     fn enqueue(&mut self, entry: Entry) {
+        self.origin = self.origin.max(Origin::of(&entry.source));
         if !entry.source.directory && entry.source.names > 1 {
             match self.copies_by_inode.get(&entry.source.node) {
                 Some(Some(copy)) => return self.pending.push(Task::Link(entry, *copy)),
@@ -178,6 +191,9 @@ impl TreeCopy {
             && let Some((_, deepest)) = self.directories.pop_last()
         {
             self.pending.extend(deepest.into_iter().map(|(entry, copy)| Task::Finish(entry, Box::new(copy))));
+        }
+        if self.pending.is_empty() && self.cluster.waits_for_copies() {
+            self.pending.extend(self.tops.drain(..).map(|top| Task::AwaitDisks(top, self.origin)));
         }
     }
 }

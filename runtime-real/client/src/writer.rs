@@ -14,6 +14,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 
 use super::options::Options;
+use super::scratch::Origin;
 use super::{Cluster, Result};
 
 /// The maximum number of writes waiting for room in the client's write window.
@@ -75,12 +76,15 @@ impl IntoFuture for CreateFile {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let CreateFile { options: Options { cluster, path, mode, storage: options }, replace } = self;
-            match cluster.call(ClientRequest::Create { path, replace, mode, options }).await? {
+            let request = ClientRequest::Create { path: path.clone(), replace, mode, options };
+            let (created, was_scratch) = tokio::join!(cluster.call(request), cluster.was_scratch(&path));
+            match created? {
                 ClientResponse::Created { handle, upload, .. } => Ok(FileWriter {
                     frame_length: cluster.tuning().frame_bytes.max(1) as usize,
                     cluster,
                     handle,
                     upload,
+                    scratch_path: was_scratch.then_some(path),
                     buffered: BytesMut::new(),
                     unsent: Bytes::new(),
                     in_flight: VecDeque::new(),
@@ -118,6 +122,8 @@ pub struct FileWriter {
     cluster: Cluster,
     handle: HandleId,
     upload: UploadId,
+    /// The path, if it had the class `scratch` when the upload began.
+    scratch_path: Option<String>,
     buffered: BytesMut,
     /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
     /// sent before any later data.
@@ -222,6 +228,26 @@ impl FileWriter {
         self.poll_in_flight(cx, 1)
     }
 
+    /// Closes the file. If its path has left `scratch` during the upload, the response waits for the disks.
+    fn start_close(&self) -> PendingResponse {
+        let closed = self.cluster.start(ClientRequest::Close { handle: self.handle });
+        let Some(path) = self.scratch_path.clone() else { return closed };
+        let cluster = self.cluster.clone();
+        let (sender, receiver) = oneshot::channel();
+        tokio::spawn(async move {
+            let response = closed.await.unwrap_or(Err(ClientError::Closed));
+            let waited = match &response {
+                Ok(ClientResponse::Status(status)) if !status.pack_key.is_scratch() => {
+                    cluster.wait_for_data(Origin::Scratch, &path).await
+                }
+                _ => Ok(()),
+            };
+            // The writer may have been dropped.
+            let _ = sender.send(waited.and(response));
+        });
+        receiver
+    }
+
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Result<FileStatus>> {
         if let Some(status) = &self.status {
             return Poll::Ready(Ok(status.clone()));
@@ -229,9 +255,8 @@ impl FileWriter {
         if self.closing.is_none() {
             ready!(self.poll_flushed(cx))?;
         }
-        let cluster = &self.cluster;
-        let handle = self.handle;
-        let closing = self.closing.get_or_insert_with(|| cluster.start(ClientRequest::Close { handle }));
+        let closing = self.closing.take().unwrap_or_else(|| self.start_close());
+        let closing = self.closing.insert(closing);
         let response = ready!(Pin::new(closing).poll(cx)).unwrap_or(Err(ClientError::Closed));
         self.closing = None;
         match response {

@@ -100,11 +100,13 @@ pub(crate) async fn check_writable(cluster: &Cluster, path: &str) -> Result<()> 
 }
 
 pub(crate) async fn copy(cluster: &Cluster, source: &FileStatus, to: String) -> Result<()> {
-    let concat = |to, mode| cluster.concat([source.path.clone()], to, true, mode);
+    // The status of the source already tells its class.
+    let copier = cluster.without_copy_waits();
+    let concat = |to, mode| copier.concat([source.path.clone()], to, true, mode);
     let (new, replaced) =
-        overwrite(cluster, to.clone(), source.permissions().mode_without_acl() & 0o777, concat).await?;
-    replaced.pass_on(new).await?;
-    cluster.wait_if_left_scratch(source, &to).await
+        overwrite(cluster, to, source.permissions().mode_without_acl() & 0o777, concat).await?;
+    replaced.pass_on(new.clone()).await?;
+    cluster.wait_if_left_scratch(source, &new).await
 }
 
 /// A file that appears when it is closed.

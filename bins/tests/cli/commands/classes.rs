@@ -1,5 +1,7 @@
 //! Storage classes: the medium and the number of replicas of files.
 
+use runtime_real::client::{Replaces, StorageClass};
+
 use super::*;
 
 /// Restarts the chunkservers with a second volume, which counts as memory.
@@ -118,4 +120,68 @@ fn scratch_files_are_in_memory_and_others_are_not() {
     assert_on_disk_after(&["restore", "/scratch/deleted"], "/scratch/deleted");
     until("the file moved out of scratch leaves memory", || is_on(&cluster, "/kept", "hdd", 3));
     cluster.assert_has("/kept", &random_bytes(6, 3 << 20));
+}
+
+/// Starts a cluster with memory, and stores these files in the directory `/scratch`, which has that class.
+pub(crate) fn start_with_scratch_files(names: &[&str]) -> Daemons {
+    let mut cluster = Daemons::start(3);
+    add_memory_volumes(&mut cluster);
+    cluster.cairn(&["mkdir", "-p", "/scratch/tree"]).ok();
+    cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
+    for name in names {
+        let path = format!("/scratch/{name}");
+        cluster.put(&path, &random_bytes(1, 1 << 20));
+        until("the file is only in memory", || is_on(&cluster, &path, "ram", 2));
+    }
+    cluster
+}
+
+/// Asks the master at once, because the data also reaches the disks if nothing waits for it.
+pub(crate) async fn assert_on_disk(client: &Cluster, path: &str) {
+    let progress = client.class_progress(path, None).await.unwrap();
+    assert_eq!((progress.in_memory, progress.missing), (0, 0), "{path} is on disk when the call returns");
+}
+
+#[test]
+fn library_calls_that_take_data_out_of_scratch_wait_for_the_disks() {
+    let names = ["copied", "tree/file", "published", "appended", "replacing", "deleted", "saved"];
+    let cluster = start_with_scratch_files(&names);
+    with_client(&cluster, "root", async |client| {
+        client.concat(["/scratch/copied"], "/copied", false, 0o644).await.unwrap();
+        assert_on_disk(&client, "/copied").await;
+        client.copy_tree("/scratch/tree", "/tree").finish().await.unwrap();
+        assert_on_disk(&client, "/tree").await;
+        client.publish("/scratch/published", "/published", Replaces::Nothing, "{}").await.unwrap();
+        assert_on_disk(&client, "/published").await;
+        let entry = client.delete("/scratch/deleted", false).await.unwrap();
+        client.restore("", Some(entry), Some("/restored".into())).await.unwrap();
+        assert_on_disk(&client, "/restored").await;
+        client.create_snapshot("/scratch", "then").await.unwrap();
+        client.concat(["/scratch/.snapshot/then/saved"], "/saved", false, 0o644).await.unwrap();
+        assert_on_disk(&client, "/saved").await;
+
+        client.write("/scratch/kept", "").await.unwrap();
+        client.set_class("/scratch/kept", Some(StorageClass::Standard), 0).await.unwrap();
+        client.concat_into("/scratch/kept", ["/scratch/appended"]).await.unwrap();
+        assert_on_disk(&client, "/scratch/kept").await;
+        client.rename("/scratch/replacing", "/scratch/kept", true).await.unwrap();
+        assert_on_disk(&client, "/scratch/kept").await;
+    });
+}
+
+#[test]
+fn upload_and_snapshot_restore_wait_for_the_disks_if_their_directory_has_left_scratch() {
+    let cluster = start_with_scratch_files(&["tree/file"]);
+    with_client(&cluster, "root", async |client| {
+        client.create_snapshot("/scratch/tree", "then").await.unwrap();
+        client.remove_file("/scratch/tree/file").await.unwrap();
+        let mut file = client.create("/scratch/upload").await.unwrap();
+        file.write_bytes(random_bytes(2, 3 << 20).into()).await.unwrap();
+        tokio::io::AsyncWriteExt::flush(&mut file).await.unwrap();
+        client.set_class("/scratch", None, 0).await.unwrap();
+        file.close().await.unwrap();
+        assert_on_disk(&client, "/scratch/upload").await;
+        client.restore_snapshot("/scratch/tree", "then", "undo").await.unwrap();
+        assert_on_disk(&client, "/scratch/tree").await;
+    });
 }

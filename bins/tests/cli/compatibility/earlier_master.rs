@@ -8,6 +8,7 @@ use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Server};
 
 use super::*;
+use crate::commands::classes::{assert_on_disk, start_with_scratch_files};
 
 /// The calls of the gRPC service `Master` in the first release that had snapshots.
 const KNOWN_CALLS: &str = "Mkdir List Stat Chmod SetModified PurgeTrash Chown Rename Concat Delete ListTrash Restore BeginUpload \
@@ -16,9 +17,21 @@ const KNOWN_CALLS: &str = "Mkdir List Stat Chmod SetModified PurgeTrash Chown Re
     DeleteFiles BeginPack Edit EndPack StatFile ListParts CheckCreate MakeNode Unlink Move SetAttributes Link SetXattr Xattrs SetClass \
     ListClasses CreateSnapshot DeleteSnapshot ListSnapshots KeepSnapshots SetLock TestLock";
 
-/// Forwards [`KNOWN_CALLS`] to a master, and rejects all others as that release does.
+/// Forwards to a master the calls whose path the function accepts, and rejects all others as unknown.
 #[derive(Clone)]
-struct Proxy(Channel);
+struct Proxy(Channel, fn(&str) -> bool);
+
+impl Proxy {
+    /// Returns the proxy's address.
+    async fn start(master: &str, is_known: fn(&str) -> bool) -> String {
+        let master = Channel::from_shared(format!("http://{master}")).unwrap().connect_lazy();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        tokio::spawn(Server::builder().serve_with_incoming(Proxy(master, is_known), incoming));
+        address
+    }
+}
 
 impl Service<http::Request<Body>> for Proxy {
     type Response = http::Response<Body>;
@@ -30,8 +43,7 @@ impl Service<http::Request<Body>> for Proxy {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let name = request.uri().path().rsplit('/').next();
-        if KNOWN_CALLS.split(' ').any(|known| Some(known) == name) {
+        if (self.1)(request.uri().path()) {
             Box::pin(self.0.call(request))
         } else {
             Box::pin(async { Ok(tonic::Status::unimplemented("").into_http()) })
@@ -39,7 +51,7 @@ impl Service<http::Request<Body>> for Proxy {
     }
 }
 
-/// A cluster as its clients see it through a [`Proxy`].
+/// A cluster as its clients see it through a [`Proxy`] for [`KNOWN_CALLS`].
 struct EarlierMaster {
     current: Dev,
     address: String,
@@ -50,14 +62,9 @@ impl EarlierMaster {
     fn start() -> EarlierMaster {
         let current = Dev::start();
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        let address = runtime.block_on(async {
-            let master = Channel::from_shared(format!("http://{}", current.master())).unwrap().connect_lazy();
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap().to_string();
-            let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-            tokio::spawn(Server::builder().serve_with_incoming(Proxy(master), incoming));
-            address
-        });
+        let is_known =
+            |path: &str| KNOWN_CALLS.split(' ').any(|known| Some(known) == path.rsplit('/').next());
+        let address = runtime.block_on(Proxy::start(current.master(), is_known));
         let earlier = EarlierMaster { current, address, _runtime: runtime };
         earlier.cairn_line("snapshot restore / none").assert_error(1, "earlier release");
         earlier
@@ -190,4 +197,17 @@ fn mount_polls_for_a_lock_if_the_master_has_no_queues() {
         holder.unlock().unwrap();
     });
     assert!(holder.try_lock().is_err());
+}
+
+#[test]
+fn hard_link_out_of_scratch_waits_for_the_disks_if_the_source_cannot_be_examined() {
+    let cluster = start_with_scratch_files(&["file"]);
+    with_client(&cluster, "root", async |client| {
+        let is_known =
+            |path: &str| path != cairn_node::calls::CALL_STREAM_PATH && !path.ends_with("/StatFile");
+        let proxy = Proxy::start(cluster.master(), is_known).await;
+        let proxied = Cluster::builder().masters([proxy]).identity(client.identity()).connect();
+        proxied.hard_link(client.stat("/scratch/file").await.unwrap().node, "/linked").await.unwrap();
+        assert_on_disk(&client, "/linked").await;
+    });
 }

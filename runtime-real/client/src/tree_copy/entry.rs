@@ -8,13 +8,14 @@ use cairn_core_types::message::{FileKind, FileStatus, MasterRequest, Replaces, S
 
 use super::{CopyError, check_not_into_itself};
 use crate::attributes::has_id;
+use crate::scratch::Origin;
 use crate::{Cluster, Result};
 
 const PRIVATE_FILE: u16 = 0o600;
 const PRIVATE_DIRECTORY: u16 = 0o700;
 
 /// A source, whose status has its full path, and the path of its copy.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) source: FileStatus,
     pub(super) to: String,
@@ -32,6 +33,8 @@ pub(super) enum Task {
     Link(Entry, FileId),
     /// Sets the attributes of this copy of a directory.
     Finish(Entry, Box<FileStatus>),
+    /// Waits until the copy of a whole tree is as durable as its class promises.
+    AwaitDisks(Entry, Origin),
 }
 
 #[derive(Debug)]
@@ -50,6 +53,7 @@ pub(super) enum Outcome {
         is_ownership_kept: bool,
         are_xattrs_kept: bool,
     },
+    OnDisk,
 }
 
 impl Task {
@@ -60,7 +64,10 @@ impl Task {
     ) -> std::result::Result<Outcome, CopyError> {
         let from = match &self {
             Task::Find { from, .. } => from.clone(),
-            Task::Copy(entry) | Task::Link(entry, _) | Task::Finish(entry, _) => entry.source.path.clone(),
+            Task::Copy(entry)
+            | Task::Link(entry, _)
+            | Task::Finish(entry, _)
+            | Task::AwaitDisks(entry, _) => entry.source.path.clone(),
         };
         self.execute(&cluster, replace).await.map_err(|error| CopyError { from, error })
     }
@@ -86,6 +93,9 @@ impl Task {
                 Ok(Outcome::Copied { entry, copy: file, is_ownership_kept, are_xattrs_kept: true })
             }
             Task::Finish(entry, copy) => entry.finish(cluster, &copy).await,
+            Task::AwaitDisks(top, origin) => {
+                cluster.wait_for_data(origin, &top.to).await.map(|()| Outcome::OnDisk)
+            }
         }
     }
 }

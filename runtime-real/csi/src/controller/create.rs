@@ -1,7 +1,5 @@
 //! `CreateVolume`. The controller builds a volume under a hidden name, and one rename makes it exist.
 
-use std::time::{Duration, Instant};
-
 use cairn_client::{Acl, ClientError, MasterError, NodeAcls, QuotaLimits, StorageClass};
 use cairn_node::entropy::random_u64;
 use tonic::{Code, Status};
@@ -20,9 +18,6 @@ const DEFAULT_BYTES: u64 = 1 << 30;
 /// Only the driver's mounts pass through the root, so a volume's own mode does not open it to other clients.
 const ROOT_MODE: u16 = 0o710;
 const VOLUME_MODE: u16 = 0o711;
-/// How long a clone waits without progress for its data to move from memory to disks.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
-const MIGRATION_POLL: Duration = Duration::from_millis(200);
 
 /// A volume that is being built.
 struct Build<'a> {
@@ -195,36 +190,11 @@ impl Controller {
             Status::new(cause.code(), format!("cannot copy {}: {}", quoted(&failed.from), cause.message()))
         })?;
         let class = self.cluster.class_of(self.layout.directory(&source.volume)).await.map_err(to_status)?;
+        // The copy has waited for the chunks that are in memory, but not for those on no live chunkserver.
         if class.keeping.class == StorageClass::Scratch {
-            self.await_disks(&to).await?;
+            self.cluster.wait_until_on_disk(&to).await.map_err(to_status)?;
         }
         self.commit(build, capacity).await
-    }
-
-    /// Waits until the chunks that a copy shares with a volume in memory are as durable as its own class
-    /// promises.
-    async fn await_disks(&self, path: &str) -> RpcResult<()> {
-        let mut after = None;
-        let mut last_progress = (0, Instant::now());
-        loop {
-            let page = self.cluster.class_progress(path, after).await.map_err(to_status)?;
-            let waiting = page.in_memory + page.missing;
-            if waiting != last_progress.0 {
-                last_progress = (waiting, Instant::now());
-            }
-            match (waiting, page.next) {
-                (0, None) => return Ok(()),
-                (0, next) => after = next,
-                _ if last_progress.1.elapsed() < MIGRATION_TIMEOUT => {
-                    tokio::time::sleep(MIGRATION_POLL).await
-                }
-                _ => {
-                    let text =
-                        format!("{waiting} chunks of the source are not reaching a disk; see `cairn status`");
-                    return Err(Status::unavailable(text));
-                }
-            }
-        }
     }
 
     /// Creates the hidden directory for contents of `bytes`, and returns its capacity.

@@ -20,7 +20,7 @@ impl Copier<'_> {
     /// kept. The caller has counted the sources themselves.
     pub(super) async fn archive(&self, trees: &[(&str, &str)], on_failure: OnFailure) -> Result<()> {
         let Some(((from, to), others)) = trees.split_first() else { return Ok(()) };
-        let first = self.cluster.copy_tree(*from, *to).replace(self.options.force);
+        let first = self.cluster.without_copy_waits().copy_tree(*from, *to).replace(self.options.force);
         let mut copy = others.iter().fold(first, |copy, (from, to)| copy.and(*from, *to));
         let mut already_counted = trees.len();
         while let Some(entry) = copy.next_entry().await {

@@ -16,7 +16,6 @@ use super::copier::Copier;
 use super::local::local_path;
 use super::location::{Attributes, EntryKind, Location};
 use super::options::Options;
-use super::preserve::mode_without_acl;
 use super::readers::has_more_readers;
 use crate::args::{ConcatArgs, CpArgs};
 use crate::modes::{creation_mode, new_file_mode};
@@ -34,7 +33,10 @@ const MAX_QUOTED_NAME_BYTES: usize = 200;
 
 pub(crate) async fn concat(cluster: &Cluster, out: Output, args: ConcatArgs) -> Result<()> {
     let scratch = ScratchPaths::fetch(cluster, out).await?;
-    let result = cluster.concat(args.sources.clone(), &args.target, args.force, new_file_mode()).await;
+    let result = cluster
+        .without_copy_waits()
+        .concat(args.sources.clone(), &args.target, args.force, new_file_mode())
+        .await;
     let status = result.map_err(|error| with_force_hint(args.force, error))?;
     for source in &args.sources {
         scratch.make_durable(source, &args.target).await?;
@@ -64,9 +66,12 @@ impl Copier<'_> {
         } else {
             // With `preserve`, the copy is private until it has its owner and ACL. Otherwise it has a
             // different owner, so setuid and setgid are dropped.
-            let mode =
-                if preserve { source.mode & 0o700 } else { creation_mode(mode_without_acl(source) & 0o777) };
-            let result = self.cluster.concat([from], to, force, mode).await;
+            let mode = if preserve {
+                source.mode & 0o700
+            } else {
+                creation_mode(source.permissions().mode_without_acl() & 0o777)
+            };
+            let result = self.cluster.without_copy_waits().concat([from], to, force, mode).await;
             let copy = result.map_err(|error| with_force_hint(force, error))?;
             self.set_remote_attributes(&copy, source).await?;
             copy.length
@@ -83,10 +88,12 @@ impl Copier<'_> {
             user == "root" || user == old.owner && (groups.is_empty() || groups.contains(&old.group));
         // Until the copy has its attributes, it grants only what the old file granted to all users.
         let shared_bits = if old.acl.is_some() { 0 } else { old.mode & (old.mode >> 3) & 7 };
-        let narrowed_mode =
-            creation_mode(mode_without_acl(source) & (mode_without_acl(&old) | 0o700) & 0o777);
+        let narrowed_mode = creation_mode(
+            source.permissions().mode_without_acl() & (old.permissions().mode_without_acl() | 0o700) & 0o777,
+        );
         let copy = self
             .cluster
+            .without_copy_waits()
             .concat(
                 [from],
                 &old.path,

@@ -161,7 +161,7 @@ pub(super) fn class_json(path: &str, status: &ClassStatus) -> Value {
 
 /// Pages through the files at and below `path`, polling each page until `is_page_done` accepts it. Returns
 /// the totals of all pages.
-pub(super) async fn poll_progress(
+async fn poll_progress(
     cluster: &Cluster,
     path: &str,
     mut is_page_done: impl AsyncFnMut(&ClassProgress) -> Result<bool>,

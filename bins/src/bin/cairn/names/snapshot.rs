@@ -57,7 +57,8 @@ pub(crate) async fn snapshot(cluster: &Cluster, out: Output, command: SnapshotCo
         }
         SnapshotCommand::Restore { path, name, keep_as } => {
             let scratch = ScratchPaths::fetch(cluster, out).await?;
-            let restore = async |keep_as: &str| cluster.restore_snapshot(&path, &name, keep_as).await;
+            let restorer = cluster.without_copy_waits();
+            let restore = async |keep_as: &str| restorer.restore_snapshot(&path, &name, keep_as).await;
             let saved_as = create_with_free_name(keep_as, "before-restore-", restore).await?;
             let snapshot_path = join(&join(&path, DIRECTORY), &saved_as);
             out.print_text(&format!(

@@ -24,7 +24,7 @@ pub(crate) async fn restore(cluster: &Cluster, out: Output, args: RestoreArgs) -
         None => None,
     };
     let is_elsewhere = to.is_some();
-    let restored = match cluster.restore(path.clone(), entry, to).await {
+    let restored = match cluster.without_copy_waits().restore(path.clone(), entry, to).await {
         Err(error) => return Err(explain_failure(cluster, &path, is_elsewhere, error).await),
         Ok(restored) => restored,
     };
