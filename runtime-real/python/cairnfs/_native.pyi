@@ -1,7 +1,20 @@
 from collections.abc import Callable
 from typing import Any, Self, final
 
-__all__ = ["Buffer", "Client", "Editor", "Finalizer", "Follower", "Log", "Reader", "Watcher", "Writer"]
+__all__ = [
+    "Buffer",
+    "Client",
+    "Editor",
+    "Finalizer",
+    "Follower",
+    "Log",
+    "Reader",
+    "Watcher",
+    "Writer",
+    "mode_without_acl",
+]
+
+def mode_without_acl(mode: int, acl: bytes) -> int: ...
 
 @final
 class Buffer:

@@ -8,7 +8,6 @@ import errno
 import os
 import re
 import stat
-import struct
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -28,9 +27,6 @@ OnError = str | Callable[[OSError], object]
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EINVAL, errno.ENAMETOOLONG)
 # Any other error, such as a timeout, says nothing about the path and is never omitted.
 UNREADABLE = (*_MISSING, errno.EACCES)
-# By the tag of an ACL's entry, the classes of the mode that its subject can belong to if there is no ACL.
-_CLASSES = {0x02: 0o077, 0x04: 0o070, 0x08: 0o007}
-_MASK = 0x10
 
 
 class _Directory(NamedTuple):
@@ -237,16 +233,14 @@ class ClusterTree(Tree):
 
 def copied_bits(path: PathLike) -> int:
     """Returns the mode bits that a copy of a local file may have, so that no user gains what its ACL denies."""
+    if not hasattr(os, "getxattr"):  # only Linux has the function
+        return 0o7777
     try:
         acl = os.getxattr(path, "system.posix_acl_access")
-    except (OSError, AttributeError):  # only Linux has the function
-        return 0o7777
-    entries: list[tuple[int, int, int]] = list(struct.iter_unpack("<HHI", acl[4:]))
-    mask = next((bits for tag, bits, _ in entries if tag == _MASK), 7)
-    denied = 0
-    for tag, bits, _ in entries if mask else ():  # Linux ignores an ACL whose mask is empty
-        denied |= _CLASSES.get(tag, 0) & ~((bits & mask) * 0o011)
-    return 0o7777 & ~denied
+        return _native.mode_without_acl(stat.S_IMODE(os.stat(path).st_mode), acl)
+    except OSError as error:
+        # An ACL that cannot be read may deny anyone.
+        return 0o7777 if error.errno in (errno.ENODATA, errno.EOPNOTSUPP) else 0o7700
 
 
 class LocalTree(Tree):

@@ -1,6 +1,7 @@
 """What a file keeps when it is overwritten, and what its readers keep."""
 
 import contextlib
+import errno
 import os
 import struct
 import tempfile
@@ -101,6 +102,18 @@ def test_put_does_not_give_the_mask_of_a_local_acl_to_the_owning_group(fs, root,
     os.setxattr(source, "system.posix_acl_access", acl)
     with fs.transaction if in_transaction else contextlib.nullcontext():
         fs.put(str(source), f"{root}/copy")
+    assert fs.info(f"{root}/copy")["mode"] == 0o600
+
+
+def test_put_makes_a_private_copy_if_the_local_acl_cannot_be_read(fs, root, tmp_path, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    source = tmp_path / "source"
+    source.write_bytes(b"data")
+    source.chmod(0o644)
+    monkeypatch.setattr(os, "getxattr", fail)
+    fs.put(str(source), f"{root}/copy")
     assert fs.info(f"{root}/copy")["mode"] == 0o600
 
 

@@ -22,7 +22,7 @@ use super::claims::Claims;
 use super::local::{LocalStatus, local_error};
 use super::location::{Attributes, EntryKind, Location};
 use super::options::Options;
-use super::preserve::{OWNER_BITS, PERMISSION_AND_STICKY_BITS, Preserver, mode_without_acl};
+use super::preserve::{OWNER_BITS, PERMISSION_AND_STICKY_BITS, Preserver};
 use super::progress::Progress;
 use crate::interrupt::Stop;
 use crate::modes::{new_directory_mode, umask};
@@ -277,7 +277,7 @@ impl<'a> Copier<'a> {
             (Location::Local(to), Attributes::Remote(status)) => self.create_local_directory(to, status),
             (Location::Remote(to), Attributes::Remote(status)) => {
                 let umask = umask();
-                let mode = u32::from(mode_without_acl(&status))
+                let mode = u32::from(status.permissions().mode_without_acl())
                     & if self.options.preserve { OWNER_BITS } else { PERMISSION_AND_STICKY_BITS };
                 let initial_mode =
                     CreationMode::encode((mode | OWNER_BITS) as u16, (umask & !OWNER_BITS) as u16);

@@ -81,8 +81,8 @@ impl<'a> Preserver<'a> {
     pub(super) fn remote_mode(&self, stored: &FileStatus) -> u32 {
         match &self.accounts {
             Some(_) => stored.mode.into(),
-            None if stored.directory => mode_without_acl(stored).into(),
-            None => self.copied_bits(mode_without_acl(stored).into(), false),
+            None if stored.directory => stored.permissions().mode_without_acl().into(),
+            None => self.copied_bits(stored.permissions().mode_without_acl().into(), false),
         }
     }
 
@@ -105,7 +105,7 @@ impl<'a> Preserver<'a> {
 
     /// Returns the mode of a new local copy, assuming that all requested changes are permitted.
     pub(super) fn local_mode(&self, stored: &FileStatus) -> u32 {
-        self.copied_bits(mode_without_acl(stored).into(), stored.directory) & !self.umask
+        self.copied_bits(stored.permissions().mode_without_acl().into(), stored.directory) & !self.umask
     }
 
     /// Returns the mode to create an entry with. It is owner-only while its owner may still have to change,
@@ -223,7 +223,7 @@ impl<'a> Preserver<'a> {
         if self.times {
             rustix::fs::futimens(file, &times_of(status))?;
         }
-        let mode = u32::from(mode_without_acl(status));
+        let mode = u32::from(status.permissions().mode_without_acl());
         let mode = match (&self.accounts, replaced) {
             (Some(accounts), _) => {
                 let user = accounts.users.id(&status.owner);
@@ -284,10 +284,6 @@ fn times_of(status: &FileStatus) -> Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: seconds, tv_nsec: nanos.into() },
     }
-}
-
-pub(super) fn mode_without_acl(status: &FileStatus) -> u16 {
-    status.permissions().mode_without_acl()
 }
 
 /// Changes the owner and group of `file`, and returns whether both now match. If the owner cannot be changed,
