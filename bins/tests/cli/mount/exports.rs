@@ -152,6 +152,22 @@ fn evict(mount: &Mount) {
 }
 
 #[test]
+fn handle_opens_an_evicted_directory_whose_cached_parent_another_host_has_renamed() {
+    let Some(dev) = dev_if_mountable() else { return };
+    let mount = Mount::new(&dev, "here", &["-o", "actimeo=3600"]);
+    if !may_open_handles(&mount) {
+        return;
+    }
+    fs::create_dir_all(mount.path("old/directory")).unwrap();
+    let directory = handle_of(&mount.path("old/directory"));
+    let _cached_parent = File::open(mount.path("old")).unwrap();
+    evict(&mount);
+    dev.cairn(&["mv", "/old", "/new"]).ok();
+    mkdirat(open_with(&mount, &directory, libc::O_DIRECTORY).unwrap(), "made", Mode::RWXU).unwrap();
+    dev.cairn(&["stat", "/new/directory/made"]).ok();
+}
+
+#[test]
 fn handles_survive_eviction_a_remote_rename_and_a_restart_until_the_deletion() {
     let Some((dev, remote)) = mounted() else { return };
     for options in ["allow_other", "writeback"] {

@@ -145,7 +145,9 @@ impl<R: Runtime> Call<'_, R> {
         let is_link = self.runtime.nodes().known(number).is_some_and(|known| known.kind == FileKind::Link);
         let has_no_path = || {
             let kind = self.runtime.system_call_kind(self.context);
-            matches!(kind, SystemCallKind::CreatesName | SystemCallKind::ReadsStatus | SystemCallKind::Other)
+            // To find the name of a directory that a handle refers to, the kernel opens its parent, and does
+            // not retry that.
+            !matches!(kind, SystemCallKind::OpensPath | SystemCallKind::Unknown)
         };
         if !is_link && has_no_path() || self.is_open_retry(self.file(number)) {
             Ok(())
