@@ -229,7 +229,6 @@ pub struct Nodes {
     is_incomplete: bool,
     last_acls: Option<Arc<NodeAcls>>,
     invalidations: u64,
-    has_seen_scratch: bool,
 }
 
 impl Nodes {
@@ -245,7 +244,6 @@ impl Nodes {
             now: Time::ZERO,
             snapshots: BTreeMap::new(),
             is_incomplete: false,
-            has_seen_scratch: false,
             last_acls: None,
             invalidations: 0,
         }
@@ -342,7 +340,6 @@ impl Nodes {
             let mask = FileId(number ^ directory).of_present().0;
             self.snapshots.insert(snapshot_of(number), (name.into(), mask));
         }
-        self.has_seen_scratch |= seen.was_scratch == Some(true);
         let node = self.nodes.entry(number).or_insert_with(|| {
             Node::new(seen, if self.is_incomplete { KernelPages::MayExist } else { KernelPages::None })
         });

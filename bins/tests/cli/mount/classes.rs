@@ -1,5 +1,7 @@
 //! Storage classes of files that one mount writes.
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 use super::*;
 use crate::commands::classes::{add_memory_volumes, replicas};
 
@@ -61,4 +63,27 @@ fn data_that_leaves_scratch_is_on_disk_when_the_call_returns() {
     cluster.cairn(&["class", "unset", "/scratch"]).ok();
     file.sync_all().unwrap();
     assert!(on_disk("/scratch/synced") >= 2);
+}
+
+#[test]
+fn data_leaves_scratch_safely_if_the_cached_attributes_predate_the_class() {
+    if !may_mount() {
+        return;
+    }
+    let mut cluster = Daemons::start(3);
+    add_memory_volumes(&mut cluster);
+    cluster.cairn(&["mkdir", "-p", "/scratch/renamed", "/scratch/exchanged", "/exchanged"]).ok();
+    let on_disk = |path: &str| replicas(&cluster, path)[0].iter().filter(|medium| *medium == "hdd").count();
+    let mount = Mount::new(&cluster, "here", &["-o", "actimeo=3600"]);
+    let [renamed, exchanged] = ["scratch/renamed", "scratch/exchanged"].map(|name| mount.path(name));
+    assert!(renamed.exists() && exchanged.exists());
+    cluster.cairn(&["class", "set", "scratch", "/scratch"]).ok();
+    for path in ["/scratch/renamed/file", "/scratch/exchanged/file"] {
+        cluster.put(path, &random_bytes(1, 1 << 20));
+        until("the file is only in memory", || on_disk(path) == 0);
+    }
+    fs::rename(renamed, mount.path("renamed")).unwrap();
+    assert!(on_disk("/renamed/file") >= 2);
+    renameat_with(CWD, mount.path("exchanged"), CWD, exchanged, RenameFlags::EXCHANGE).unwrap();
+    assert!(on_disk("/exchanged/file") >= 2);
 }

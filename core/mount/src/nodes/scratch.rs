@@ -5,10 +5,12 @@ use super::Nodes;
 impl Nodes {
     /// Returns whether an inode has had the class `scratch`, or `None` if only the master can tell.
     pub fn was_scratch(&self, number: u64) -> Option<bool> {
-        let known = self.known(number)?;
-        // Creating files in a directory does not refresh its status, which may predate their class.
-        let may_be_outdated = known.directory && self.has_seen_scratch;
-        known.was_scratch.filter(|was_scratch| *was_scratch || !may_be_outdated)
+        self.known(number)?.was_scratch
+    }
+
+    /// Records that an inode has had a name in a directory of the class `scratch`.
+    pub fn on_found_in_scratch(&mut self, number: u64) {
+        self.nodes.entry(number).and_modify(|node| node.known.was_scratch = Some(true));
     }
 
     /// Records that an inode has left `scratch`, and that its data has reached the disks.
@@ -37,7 +39,10 @@ mod tests {
         assert_eq!(nodes.was_scratch(2), Some(false));
         nodes.found(3, 2, "file", SeenAttributes { was_scratch: Some(true), ..known(false) });
         nodes.seen(3, known(false));
-        assert_eq!([2, 3].map(|number| nodes.was_scratch(number)), [None, Some(true)]);
+        assert_eq!([2, 3].map(|number| nodes.was_scratch(number)), [Some(false), Some(true)]);
+        nodes.on_found_in_scratch(2);
+        nodes.seen(2, known(true));
+        assert_eq!(nodes.was_scratch(2), Some(true));
         nodes.on_reached_disk(3);
         assert_eq!(nodes.was_scratch(3), Some(false));
     }

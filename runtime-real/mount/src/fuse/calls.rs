@@ -234,7 +234,8 @@ impl AsyncFilesystem for Served {
         let cluster = self.as_caller(context, self.cluster_for_link(context, number)).await?;
         let name = EntryName { parent: new_parent.0, name: &escaped(new_name) };
         let link = async { self.call(context).link(number.0, name).await.map_err(errno_of) };
-        Ok(self.entry(acting_as(cluster, self.change_names(context, vec![number.0], Box::pin(link))).await?))
+        let departures = [Some(self.departure_of_inode(number.0, new_parent.0)), None];
+        Ok(self.entry(acting_as(cluster, self.change_names(context, departures, Box::pin(link))).await?))
     }
 
     async fn rename(
@@ -249,9 +250,11 @@ impl AsyncFilesystem for Served {
     ) -> Result<()> {
         let from = EntryName { parent: parent.0, name: &escaped(name) };
         let to = EntryName { parent: new_parent.0, name: &escaped(new_name) };
+        let moved = self.departure_of_name(from, to.parent);
         if flags == RenameFlags::RENAME_EXCHANGE {
+            let departures = [moved, self.departure_of_name(to, from.parent)];
             let exchange = async { self.call(context).exchange(from, to).await.map_err(errno_of) };
-            return self.change_names(context, self.inodes_at(&[from, to]), Box::pin(exchange)).await;
+            return self.change_names(context, departures, Box::pin(exchange)).await;
         }
         if !(flags - RenameFlags::RENAME_NOREPLACE - RenameFlags::RENAME_WHITEOUT).is_empty() {
             return Err(Errno::EINVAL);
@@ -265,7 +268,7 @@ impl AsyncFilesystem for Served {
             None => self.cluster(context).await,
         };
         let rename = async { self.call(context).rename(from, to, options).await.map_err(errno_of) };
-        acting_as(cluster, self.change_names(context, self.inodes_at(&[from]), Box::pin(rename))).await
+        acting_as(cluster, self.change_names(context, [moved, None], Box::pin(rename))).await
     }
 
     async fn open(

@@ -10,20 +10,35 @@ use super::FileSystem;
 use super::requests::ClientResult;
 use crate::locked;
 
+/// An inode that is getting a new name.
+#[derive(Clone, Copy)]
+pub(super) struct Departure {
+    number: u64,
+    /// The directory of its present name, if that is known and the new name is in another one.
+    directory: Option<u64>,
+}
+
 impl FileSystem {
-    /// Returns the inodes that the kernel has for these names.
-    pub(super) fn inodes_at(&self, names: &[EntryName<'_>]) -> Vec<u64> {
-        let nodes = locked(&self.nodes);
-        names.iter().filter_map(|name| nodes.at(name.parent, name.name)).collect()
+    /// Describes the move of a name to the directory `to`, if the kernel has an inode for it.
+    pub(super) fn departure_of_name(&self, name: EntryName<'_>, to: u64) -> Option<Departure> {
+        let number = locked(&self.nodes).at(name.parent, name.name)?;
+        Some(Departure { number, directory: Some(name.parent).filter(|from| *from != to) })
+    }
+
+    /// Describes a hard link in the directory `to`.
+    pub(super) fn departure_of_inode(&self, number: u64, to: u64) -> Departure {
+        let from = locked(&self.nodes).place(number).map(|(directory, _)| directory);
+        Departure { number, directory: from.filter(|from| *from != to) }
     }
 
     /// Runs a call that gives inodes new names, and waits until what it takes out of `scratch` is on disk.
-    pub(super) async fn change_names<T>(
+    pub(super) async fn change_names<T: Send>(
         &self,
         context: &RequestContext,
-        inodes: Vec<u64>,
-        change: impl Future<Output = Result<T>>,
+        departures: [Option<Departure>; 2],
+        change: impl Future<Output = Result<T>> + Send,
     ) -> Result<T> {
+        let inodes: Vec<u64> = departures.iter().flatten().map(|departure| departure.number).collect();
         for &number in &inodes {
             let is_unknown = locked(&self.nodes).was_scratch(number).is_none();
             let request = MasterRequest::StatFile { file: self.masters.naming().file(number) };
@@ -32,11 +47,31 @@ impl FileSystem {
                 self.record_status(number, &status).await;
             }
         }
-        let result = change.await?;
+        let [first, second] = departures;
+        let checks = Box::pin(async {
+            tokio::join!(self.check_old_directory(context, first), self.check_old_directory(context, second));
+            Ok::<(), Errno>(())
+        });
+        let ((), result) = tokio::try_join!(checks, change)?;
         for number in inodes {
             self.wait_if_left_scratch(context, number).await?;
         }
         Ok(result)
+    }
+
+    /// An inode's cached attributes may predate its class. Unlike the inode, its old directory keeps that
+    /// class, so this request can run beside the change of names.
+    async fn check_old_directory(&self, context: &RequestContext, departure: Option<Departure>) {
+        let Some(Departure { number, directory: Some(directory) }) = departure else { return };
+        if !self.masters.support_file_numbers() {
+            return;
+        }
+        let request = MasterRequest::StatFile { file: self.masters.naming().file(directory) };
+        let status = self.status(context, request).await;
+        // A failed request leaves the class in doubt.
+        if !matches!(status, Ok(Ok(status)) if !status.pack_key.is_scratch()) {
+            locked(&self.nodes).on_found_in_scratch(number);
+        }
     }
 
     /// Waits until the data at and below an inode is on disk, if it had the class `scratch` and now has
