@@ -110,19 +110,20 @@ impl Owners {
     }
 
     /// Returns whether the kernel may take this caller for an owner, or a member of a group, that has no
-    /// local account. `mapped_nobody` returns the uid and gid to which the caller's mount maps [`NOBODY`], or
-    /// `None` if it could be any.
+    /// local account. `mapped_nobody` returns the uids and gids to which the caller's mounts map [`NOBODY`],
+    /// or `None` if they could be any.
     pub(crate) fn may_be_mistaken(
         &self,
         caller: &Credentials,
-        mapped_nobody: impl FnOnce() -> Option<(u32, u32)>,
+        mapped_nobody: impl FnOnce() -> Option<Vec<(u32, u32)>>,
     ) -> bool {
         let [user, group] =
             self.has_shown_unknown.each_ref().map(|has_shown| has_shown.load(Ordering::SeqCst));
         let has_ids = |(uid, gid): (u32, u32)| {
             user && caller.uid == uid || group && (caller.is_in_group(gid) || caller.groups.is_none())
         };
-        (user || group) && (has_ids((NOBODY, NOBODY)) || mapped_nobody().is_none_or(has_ids))
+        let has_mapped_ids = || mapped_nobody().is_none_or(|mapped| mapped.into_iter().any(has_ids));
+        (user || group) && (has_ids((NOBODY, NOBODY)) || has_mapped_ids())
     }
 
     pub(crate) async fn user_id(&self, name: &String) -> Option<u32> {

@@ -1,6 +1,7 @@
 //! Reads from `/proc` what a FUSE request does not say about the calling thread: its credentials and pending
 //! signals.
 
+mod id_mappings;
 mod mounts;
 mod privileges;
 
@@ -9,6 +10,7 @@ use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::MetadataExt;
 use std::sync::LazyLock;
 
+pub(crate) use id_mappings::nobody_in_mapped_mounts;
 pub(crate) use mounts::{may_map_ids, sees_only_overlays_of_the_host};
 pub(crate) use privileges::Privileges;
 

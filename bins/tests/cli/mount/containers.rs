@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use nix::libc;
 use rustix::fs::{CWD, RenameFlags, XattrFlags, getxattr, renameat_with, setxattr};
 use rustix::mount::{
-    FsMountFlags, FsOpenFlags, MountAttrFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string, fsmount,
-    fsopen, open_tree,
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags,
+    fsconfig_create, fsconfig_set_string, fsmount, fsopen, mount_change, move_mount, open_tree,
 };
 
 use super::*;
@@ -56,10 +56,13 @@ pub(super) fn set_acl(path: &Path, user: u32, bits: u8) -> io::Result<()> {
     Ok(setxattr(path, "system.posix_acl_access", &value, XattrFlags::empty())?)
 }
 
-fn can_map_ids(dev: &Dev) -> bool {
+fn kernel_version() -> Vec<u32> {
     let version = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = version.split('.').take(2).filter_map(|number| number.parse().ok()).collect();
-    let can_map = version >= vec![6, 12] && Detached::shifted(dev, dev.home()).is_ok();
+    version.split('.').take(2).filter_map(|number| number.parse().ok()).collect()
+}
+
+fn can_map_ids(dev: &Dev) -> bool {
+    let can_map = kernel_version() >= vec![6, 12] && Detached::shifted(dev, dev.home()).is_ok();
     if !can_map {
         skip_test("this machine cannot map the ids of a FUSE mount");
     }
@@ -299,6 +302,35 @@ fn nobody_of_a_container_does_not_own_the_files_of_users_without_a_local_account
     for script in ["cat file", "chmod 666 file", "unshare --user cat file"] {
         assert!(!succeeds(NOBODY, script), "{script}");
     }
+}
+
+#[test]
+fn user_to_whom_a_mount_maps_nobody_does_not_own_the_files_of_users_without_a_local_account() {
+    let Some((dev, mount)) = shared("idmap") else { return };
+    if kernel_version() < vec![6, 15] || !can_map_ids(&dev) {
+        return skip_test("this machine does not reveal the ID mappings of mounts");
+    }
+    private_directory(&mount.path("ann"), ANN);
+    dev.put("/file", b"text");
+    dev.cairn(&["chown", "stranger:strangers", "/file"]).ok();
+    dev.cairn(&["chmod", "660", "/file"]).ok();
+    let volume = Detached::shifted(&dev, &mount.mount_point).unwrap();
+    let mapped = dev.create_local_dir("mapped");
+    let mut detach = command("/bin/sh", dev.home());
+    detach.args(["-c", DETACH_COPIED_MOUNTS]);
+    // The callers of other tests must not see an ID-mapped mount.
+    let in_own_mount_namespace = move || {
+        // SAFETY: only this thread and its children get the new namespace.
+        assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS) }, 0);
+        mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+        detach.output().unwrap();
+        move_mount(&volume.0, "", CWD, &mapped, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).unwrap();
+        let file = mapped.join("file");
+        assert_eq!(owner_of(&file), (SHIFT + NOBODY, SHIFT + NOBODY));
+        assert_eq!(as_user(SHIFT + ANN, NONE, || fs::read(mapped.join("ann/file"))).unwrap(), b"text");
+        as_user(SHIFT + NOBODY, NONE, || [errno_of(fs::read(&file)), errno_of(try_chmod(&file, 0o666))])
+    };
+    assert_eq!(std::thread::spawn(in_own_mount_namespace).join().unwrap(), [Errno::ACCESS, Errno::PERM]);
 }
 
 #[test]

@@ -75,9 +75,14 @@ impl FileSystem {
             _ => return cluster.clone(),
         };
         let Some(caller) = Credentials::of(ids, thread) else { return cluster.clone() };
-        let nobody = (NOBODY, NOBODY);
         let mapped_nobody = || {
-            if self.kernel_features().maps_ids { process::mapped_owner(thread, nobody) } else { Some(nobody) }
+            if !self.kernel_features().maps_ids {
+                return Some(Vec::new());
+            }
+            let mut mapped = process::nobody_in_mapped_mounts(thread);
+            // That list lacks detached mounts, such as the layers of a container's overlay.
+            mapped.push(process::mapped_owner(thread, (NOBODY, NOBODY))?);
+            Some(mapped)
         };
         let is_privileged =
             caller.uid != 0 && self.trusts_kernel() && !self.owners.may_be_mistaken(&caller, mapped_nobody);

@@ -7,10 +7,10 @@ use super::{field, read};
 /// The contents of `uid_map` or `gid_map`: the first id inside the user namespace, the first outside, and
 /// their number.
 #[derive(Debug, Default)]
-struct IdMap(Vec<[u64; 3]>);
+pub(super) struct IdMap(Vec<[u64; 3]>);
 
 impl IdMap {
-    fn parse(text: &str) -> IdMap {
+    pub(super) fn parse(text: &str) -> IdMap {
         let numbers: Vec<u64> = text.split_whitespace().filter_map(|number| number.parse().ok()).collect();
         IdMap(numbers.as_chunks().0.to_vec())
     }
@@ -19,7 +19,7 @@ impl IdMap {
         self.0.iter().any(|[_, outer, count]| (*outer..outer + count).contains(&outer_id.into()))
     }
 
-    fn to_outer(&self, inner_id: u32) -> Option<u32> {
+    pub(super) fn to_outer(&self, inner_id: u32) -> Option<u32> {
         let id = u64::from(inner_id);
         let [inner, outer, _] =
             self.0.iter().find(|[inner, _, count]| (*inner..inner + count).contains(&id))?;
