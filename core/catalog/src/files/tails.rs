@@ -5,6 +5,7 @@
 //! whose last batch was not acknowledged learns from this whether the batch was stored.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -305,9 +306,13 @@ impl Catalog {
         // With a quorum of one, a single corrupt replica could permanently hide the file's length. Appenders
         // keep no copy from which to start again.
         let quorum = if members.len() > 1 { quorum.max(2) } else { quorum };
+        // The servers may have been chosen before the file's class changed, so there can be too few or too
+        // many. The writer's retry gets new ones.
+        if members.len() < usize::from(quorum) {
+            return Err(MasterError::Busy(format!("the storage class of {file} has just changed")));
+        }
         let members = members.to_vec();
         let open = OpenChunk { members, quorum, durability, capacity: chunk_bytes, term };
-        // The replicas may have been chosen before the file's class changed.
         self.check_grant(&open, replication.max(open.members.len() as u8))?;
         Ok(Plan::GrantTail(GrantTail { file, open, goal: ClassSetting { class, replicas: replication } }))
     }

@@ -129,6 +129,17 @@ fn a_tail_on_several_servers_has_a_quorum_of_at_least_two() {
 }
 
 #[test]
+fn a_grant_that_a_class_change_leaves_without_a_quorum_can_be_retried() {
+    let mut fixture = Fixture::at_latest_level();
+    let file = fixture.empty_file("/f");
+    let chosen_before = grant_tail("ann", file);
+    fixture.ok(set_class("ann", "/f", ClassSetting { replicas: 7, ..SCRATCH }));
+    assert!(matches!(fixture.apply(chosen_before).reply, Err(MasterError::Busy(_))));
+    let members = (1..=4).map(member).collect();
+    fixture.ok(Change::GrantTail { identity: caller("ann"), file, term: ExclusiveWriter::NONE, members });
+}
+
+#[test]
 fn a_tail_that_is_sealed_in_the_trash_counts_for_its_entry() {
     let mut fixture = Fixture::with_directories(&["/d"]);
     let file = fixture.empty_file("/d/f");
