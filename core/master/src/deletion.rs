@@ -115,14 +115,7 @@ impl ReplicaDeletion {
 
     /// Queues a reported replica to be dropped.
     pub(crate) fn queue(&mut self, server: ServerId, replica: &ReplicaReport, reason: DropReason) {
-        let drop = ReplicaDrop {
-            chunk: replica.chunk,
-            version: replica.version,
-            server,
-            volume: replica.volume,
-            reason,
-        };
-        self.queue.insert((replica.chunk, server, replica.volume), drop);
+        self.queue.insert((replica.chunk, server, replica.volume), drop_of(server, replica, reason));
     }
 
     /// The number of replicas whose deletion was ordered.
@@ -134,20 +127,24 @@ impl ReplicaDeletion {
     /// sent.
     pub(super) fn step_drops(&mut self, env: DeletionEnv<'_>, out: &mut Outbox) {
         let DeletionEnv { cx, cluster, repair, stripes } = env;
-        self.queue_stale(cx, cluster, repair, out);
+        let stale = self.find_stale(cx, cluster, repair, out);
         if cx.log.is_full() {
             return;
         }
         self.reclaim_trash(cx, out);
-        self.queue_excess(cx, cluster, repair, stripes);
-        self.order_drops(ReplicaView { cx, cluster, repair }, stripes, out);
+        let excess = self.find_excess(cx, cluster, repair, stripes);
+        let view = ReplicaView { cx, cluster, repair };
+        // Every scan finds the same replicas again. In the queue, those that must stay would starve the rest.
+        for drop in stale.into_iter().chain(excess).filter(|drop| may_order(view, stripes, drop)) {
+            self.queue.insert((drop.chunk, drop.server, drop.volume), drop);
+        }
+        self.order_drops(view, stripes, out);
     }
 
     /// Proposes the next batch of drops. There may be millions, so the following batch is proposed as soon as
     /// this one is applied.
     pub(super) fn order_drops(&mut self, view: ReplicaView<'_>, stripes: &Stripes, out: &mut Outbox) {
-        let ReplicaView { cx, cluster, repair } = view;
-        if self.is_drop_in_flight || self.queue.is_empty() || cx.log.is_full() {
+        if self.is_drop_in_flight || self.queue.is_empty() || view.cx.log.is_full() {
             return;
         }
         let mut drops = Vec::new();
@@ -157,7 +154,7 @@ impl ReplicaDeletion {
             }
             let Some((_, drop)) = self.queue.pop_first() else { break };
             self.examined += 1;
-            if may_drop(cx, cluster, repair, stripes, &drop) && !is_held(cx, drop.chunk) {
+            if may_order(view, stripes, &drop) {
                 drops.push(drop);
             }
         }
@@ -195,9 +192,16 @@ impl ReplicaDeletion {
         out.propose(Change::ReclaimTrash { entry, budget: cx.config.step_budget });
     }
 
-    /// Queues one replica of each chunk that has been over-replicated for a while: from the rack with the
+    /// Returns one replica of each chunk that has been over-replicated for a while: from the rack with the
     /// most replicas, then from the fullest server. The delay keeps a flapping server from causing drops.
-    fn queue_excess(&mut self, cx: &Context, cluster: &Cluster, repair: &Repair, stripes: &Stripes) {
+    fn find_excess(
+        &mut self,
+        cx: &Context,
+        cluster: &Cluster,
+        repair: &Repair,
+        stripes: &Stripes,
+    ) -> Vec<ReplicaDrop> {
+        let mut found = Vec::new();
         let timeout = ms(cx.config.dead_after_ms);
         let budget = cx.config.step_budget as usize;
         let locations = &cluster.locations;
@@ -229,7 +233,7 @@ impl ReplicaDeletion {
                 stripes.is_shard_copy_surplus(ReplicaView { cx, cluster, repair }, chunk, r.server)
             };
             if let Some((source, _)) = good.iter().find(was_replaced).filter(is_surplus) {
-                self.queue(source.server, &source.report, DropReason::Excess);
+                found.push(drop_of(source.server, &source.report, DropReason::Excess));
                 self.over_replicated_chunks.since.insert(chunk, cx.now);
                 continue;
             }
@@ -240,7 +244,7 @@ impl ReplicaDeletion {
                 // If the stripe is complete, drop all surplus copies of the shard at once.
                 if assigned.is_some() {
                     for (replica, _) in &good {
-                        self.queue(replica.server, &replica.report, DropReason::Excess);
+                        found.push(drop_of(replica.server, &replica.report, DropReason::Excess));
                     }
                 }
                 continue;
@@ -256,16 +260,24 @@ impl ReplicaDeletion {
             });
             if let Some((replica, _)) = victim {
                 reached!("collect.excess");
-                self.queue(replica.server, &replica.report, DropReason::Excess);
+                found.push(drop_of(replica.server, &replica.report, DropReason::Excess));
                 self.over_replicated_chunks.since.insert(chunk, cx.now);
             }
         }
+        found
     }
 
-    /// Queues the replicas that do not match the log. They are dropped only once the chunk meets its
+    /// Returns the replicas that do not match the log. They are dropped only once the chunk meets its
     /// replication target without them. Unsealed replicas of the right version are sent the seal order again
     /// instead, until they have been surplus for a while: a bad sector can make every attempt fail.
-    fn queue_stale(&mut self, cx: &Context, cluster: &mut Cluster, repair: &Repair, out: &mut Outbox) {
+    fn find_stale(
+        &mut self,
+        cx: &Context,
+        cluster: &mut Cluster,
+        repair: &Repair,
+        out: &mut Outbox,
+    ) -> Vec<ReplicaDrop> {
+        let mut found = Vec::new();
         let budget = cx.config.step_budget as usize;
         self.unsealed_surplus.prune(budget, |chunk| cluster.locations.index().needs_replica_cleanup(chunk));
         let needs_cleanup: Vec<ChunkId> =
@@ -281,7 +293,7 @@ impl ReplicaDeletion {
                 if quality == Quality::Good {
                     // The chunk has enough durable replicas, so the one in memory is surplus.
                     if meets_target && !cluster.locations.is_durable_for(&replica, target) {
-                        self.queue(replica.server, &report, DropReason::Excess);
+                        found.push(drop_of(replica.server, &report, DropReason::Excess));
                     }
                     continue;
                 }
@@ -300,10 +312,11 @@ impl ReplicaDeletion {
                 } else if repair.targets(chunk).all(|server| server != replica.server)
                     && report.version <= sealed.version
                 {
-                    self.queue(replica.server, &report, DropReason::Stale);
+                    found.push(drop_of(replica.server, &report, DropReason::Stale));
                 }
             }
         }
+        found
     }
 
     /// Sends the drop orders that are still valid, once they are committed and all changes committed with
@@ -354,6 +367,16 @@ impl ReplicaDeletion {
         }
         cluster.locations.refresh(chunk, None);
     }
+}
+
+fn drop_of(server: ServerId, replica: &ReplicaReport, reason: DropReason) -> ReplicaDrop {
+    ReplicaDrop { chunk: replica.chunk, version: replica.version, server, volume: replica.volume, reason }
+}
+
+/// Returns whether `drop` may be logged now.
+fn may_order(view: ReplicaView<'_>, stripes: &Stripes, drop: &ReplicaDrop) -> bool {
+    let ReplicaView { cx, cluster, repair } = view;
+    may_drop(cx, cluster, repair, stripes, drop) && !is_held(cx, drop.chunk)
 }
 
 /// Returns whether `drop` is safe in the current state.

@@ -122,6 +122,19 @@ fn scans_in_small_steps_get_past_replicas_that_cannot_be_dropped() {
 }
 
 #[test]
+fn stale_replica_that_must_stay_takes_no_turn_from_other_drops() {
+    let mut f = Fixture::new("aaab", MasterConfig { background_bytes_per_second: 0, ..config() });
+    let chunk = f.files(1_000, &[&[1, 2, 3]])[0];
+    f.held.push(Kind::Copy);
+    f.rig.report_state(3, f.sealed(chunk), ReplicaState::Damaged);
+    let copy = f.take_next(Kind::Copy).remove(0);
+    f.run(3 * STEP);
+    assert_eq!(f.rig.master.leader.deletion.examined(), 0);
+    f.execute(&copy);
+    assert_eq!(servers_of(&f.take_after(STEP, Kind::Drop)), [3]);
+}
+
+#[test]
 fn deleted_file_is_dropped_when_its_trash_entry_expires_or_after_the_next_startup_grace() {
     for restarts in [false, true] {
         let mut f = Fixture::new("aaa", MasterConfig { undelete_ms: 1_000, ..config() });
