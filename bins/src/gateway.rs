@@ -2,20 +2,18 @@
 //! signal arrives.
 
 use std::path::PathBuf;
-use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bytesize::ByteSize;
-use cairn_common::exit::{Exit, exit_of_client_error, usage};
+use cairn_common::exit::{Exit, usage};
 use cairn_common::root;
 use cairn_gateway::{
     Controls, Gateway, GatewayError, GatewayOptions, Network, Serving, TlsCertificate, TlsError,
 };
 use clap::Args;
 use runtime_real::client::Cluster;
-use runtime_real::client::membership::{self, Membership};
 use runtime_real::config::ClientOptions;
 use tokio::net::TcpListener;
 
@@ -96,8 +94,6 @@ fn bucket_mode(text: &str) -> Result<u16, String> {
 const WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 /// The same for the few uploads that use the bulk client.
 const BULK_WINDOW_BYTES: u64 = 8 * 1024 * 1024;
-/// The pause between two attempts to start. Some of a master's rejections arrive at once.
-const START_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs a gateway until SIGINT or SIGTERM.
 ///
@@ -110,7 +106,7 @@ pub fn run_gateway(args: GatewayArgs) -> Result<()> {
         exit_with_parent(parent)?;
     }
     let identity = std::env::var_os("CAIRN_IDENTITY").map(PathBuf::from);
-    let mut options = membership::options(identity.as_deref()).map_err(usage)?;
+    let mut options = runtime_real::client::membership::options(identity.as_deref()).map_err(usage)?;
     options.name_masters(&args.master);
     options.tuning.stale_ms = 0;
     options.validate().map_err(usage)?;
@@ -135,67 +131,17 @@ fn load_certificate(certificate: PathBuf, key: PathBuf) -> Result<TlsCertificate
 }
 
 async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
-    let certificate = match args.tls_cert.clone().zip(args.tls_key.clone()) {
+    let certificate = match args.tls_cert.zip(args.tls_key) {
         Some((certificate, key)) => Some(Arc::new(load_certificate(certificate, key)?)),
         None => None,
     };
     let scheme = if certificate.is_some() { "https" } else { "http" };
-    let mut listener = bind("--listen", &args.listen).await?;
-    let started = Arc::new(OnceLock::new());
-    let mut http_address = None;
-    if !args.http_listen.is_empty() {
-        let http = bind("--http-listen", &args.http_listen).await?;
-        http_address = Some(http.local_addr()?);
-        tokio::spawn(axum::serve(http, monitoring_routes(started.clone())).into_future());
-    }
-    let signal = shutdown_signal(|| tracing::info!("SIGHUP: there is no configuration to reload"))?;
-    let mut signal = pin!(signal);
-    let starting = async {
-        loop {
-            // The client reports an unusable identity as an outage, which waiting would not end.
-            if let Membership::Unusable(reason) = membership::of(&options) {
-                return Err(Exit::Unavailable.because(reason));
-            }
-            match start(listener, &args, &options, certificate.clone()).await {
-                Err(GatewayError::Cluster(error)) if exit_of_client_error(&error) == Exit::Unavailable => {
-                    tracing::warn!("cannot serve S3 yet: {error}; trying again");
-                }
-                Err(error @ GatewayError::Domain(_)) => return Err(usage(format!("--domain: {error}"))),
-                result => return result.map_err(anyhow::Error::from),
-            }
-            // The old listener's queued requests would run long after their clients gave up.
-            listener = bind("--listen", &args.listen).await?;
-            tokio::time::sleep(START_RETRY_DELAY).await;
-        }
+    let listener = bind("--listen", &args.listen).await?;
+    let http = if args.http_listen.is_empty() {
+        None
+    } else {
+        Some(bind("--http-listen", &args.http_listen).await?)
     };
-    let running = tokio::select! {
-        running = starting => running?,
-        () = &mut signal => return Ok(()),
-    };
-    let gateway = &started.get_or_init(|| running).gateway;
-    let address = gateway.address();
-    tracing::info!("S3 is served on {scheme}://{address}");
-    if let Some(file) = &args.ports_file {
-        write_ports(address, http_address, file)?;
-    }
-    signal.await;
-    gateway.shutdown().await;
-    Ok(())
-}
-
-/// A gateway that serves, and its client.
-struct Running {
-    gateway: Gateway,
-    cluster: Cluster,
-}
-
-/// Makes one attempt to start. Its clients are new, so it uses an identity that was replaced since the last.
-async fn start(
-    listener: TcpListener,
-    args: &GatewayArgs,
-    options: &ClientOptions,
-    certificate: Option<Arc<TlsCertificate>>,
-) -> Result<Running, GatewayError> {
     let with_window = |limit: u64| {
         let mut options = options.clone();
         options.tuning.write_window_bytes = options.tuning.write_window_bytes.min(limit);
@@ -206,45 +152,60 @@ async fn start(
     let cluster = client().connect().without_copy_waits();
     let stale_client =
         args.stale.filter(|ms| *ms > 0).map(|ms| client().stale(Duration::from_millis(ms)).connect());
-    let gateway_options = GatewayOptions {
-        cluster: cluster.clone(),
-        root: args.root.clone(),
-        origins: args.allow_origin.clone(),
-    };
-    let serving = Serving { domains: args.domain.clone(), bucket_mode: args.bucket_mode };
+    let gateway_options =
+        GatewayOptions { cluster: cluster.clone(), root: args.root, origins: args.allow_origin };
+    let serving = Serving { domains: args.domain, bucket_mode: args.bucket_mode };
     let mut controls = Controls::default();
     controls.bulk_client = Some(with_window(BULK_WINDOW_BYTES).connect());
     controls.certificate = certificate;
     controls.is_public = !args.no_public;
-    controls.trusted_proxies.clone_from(&args.trusted_proxy);
+    controls.trusted_proxies = args.trusted_proxy;
     controls.staging_bytes = args.staging_bytes.0;
     controls.day_ms = args.lifecycle_day.unwrap_or(controls.day_ms);
-    let gateway = Gateway::start_with(listener, gateway_options, serving, stale_client, controls).await?;
-    Ok(Running { gateway, cluster })
+    let gateway = Gateway::start_with(listener, gateway_options, serving, stale_client, controls)
+        .await
+        .map_err(|error| match error {
+            GatewayError::Domain(_) => usage(format!("--domain: {error}")),
+            error => anyhow::Error::from(error),
+        })?;
+    let gateway = Arc::new(gateway);
+    let address = gateway.address();
+    tracing::info!("S3 is served on {scheme}://{address}");
+    let http_address = http.as_ref().map(TcpListener::local_addr).transpose()?;
+    if let Some(http) = http {
+        tokio::spawn(axum::serve(http, monitoring_routes(gateway.clone(), cluster)).into_future());
+    }
+    let signal = shutdown_signal(|| tracing::info!("SIGHUP: there is no configuration to reload"))?;
+    if let Some(file) = args.ports_file {
+        write_ports(address, http_address, &file)?;
+    }
+    signal.await;
+    gateway.shutdown().await;
+    Ok(())
 }
 
-/// Returns the routes for `/health` and `/metrics`. `started` is empty until the gateway serves.
-fn monitoring_routes(started: Arc<OnceLock<Running>>) -> axum::Router {
-    use axum::extract::State;
+/// Returns the routes for `/health` and `/metrics`.
+fn monitoring_routes(gateway: Arc<Gateway>, cluster: Cluster) -> axum::Router {
     use axum::http::StatusCode;
     use axum::routing::get;
-    let health = |State(started): State<Arc<OnceLock<Running>>>| async move {
-        let Some(Running { cluster, .. }) = started.get() else {
-            return (StatusCode::SERVICE_UNAVAILABLE, "starting: waiting for the cluster\n".to_owned());
-        };
-        match tokio::time::timeout(Duration::from_secs(3), cluster.stat("/")).await {
-            Ok(Ok(_)) => (StatusCode::OK, "ok\n".to_owned()),
-            Ok(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
-            Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no master responds\n".to_owned()),
+    let health = move || {
+        let cluster = cluster.clone();
+        async move {
+            let status = tokio::time::timeout(std::time::Duration::from_secs(3), cluster.stat("/")).await;
+            match status {
+                Ok(Ok(_)) => (StatusCode::OK, "ok\n".to_owned()),
+                Ok(Err(error)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+                Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "no master responds\n".to_owned()),
+            }
         }
     };
-    let metrics = |State(started): State<Arc<OnceLock<Running>>>| {
+    let metrics = move || {
         let (name, help) = cairn_node::console::DROPPED_LINES_METRIC;
         let dropped = cairn_node::console::dropped_lines();
         std::future::ready(format!(
             "{}# HELP {name} {help}\n# TYPE {name} counter\n{name} {dropped}\n",
-            started.get().map(|running| running.gateway.metrics()).unwrap_or_default()
+            gateway.metrics()
         ))
     };
-    axum::Router::new().route("/health", get(health)).route("/metrics", get(metrics)).with_state(started)
+    axum::Router::new().route("/health", get(health)).route("/metrics", get(metrics))
 }

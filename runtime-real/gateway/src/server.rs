@@ -170,12 +170,7 @@ impl Gateway {
         for warning in store.keys.warnings().await? {
             tracing::warn!("S3: {warning}");
         }
-        let lagging = match lagging {
-            Some(cluster) => Some((cluster, store.cluster.is_closed().await?)),
-            None => None,
-        };
         let address = listener.local_addr()?;
-        // Nothing below may fail, or the background tasks of a failed start would keep running.
         let stop = CancellationToken::new();
         let keys = store.keys.clone();
         let abandoned = store.abandoned.clone();
@@ -198,8 +193,8 @@ impl Gateway {
             )
         };
         let mut frontend = frontend_for(store.clone());
-        if let Some((cluster, is_closed)) = lagging {
-            let keys = Arc::new(Keys::lagging(cluster.clone(), &root, is_closed));
+        if let Some(cluster) = lagging {
+            let keys = Arc::new(Keys::lagging(cluster.clone(), &root, store.cluster.is_closed().await?));
             let buckets = Arc::new(store.buckets.through(cluster.clone()));
             let encryption = store.encryption.lagging();
             frontend.lagging =

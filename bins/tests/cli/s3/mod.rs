@@ -26,7 +26,6 @@ mod settings;
 mod shared_directories;
 mod small_objects;
 mod standbys;
-mod startup;
 mod state_directory;
 mod stepping;
 mod versions;
