@@ -31,6 +31,8 @@ pub fn watch(cluster: &Cluster) {
 pub fn check(cluster: &Cluster, violations: &Violations) {
     let mut executed_requests: BTreeMap<(ClientId, RequestId), u64> = BTreeMap::new();
     let mut delegation_grants = BTreeSet::new();
+    let mut restores = BTreeSet::new();
+    let mut restore_steps = BTreeSet::new();
     let mut clients = BTreeMap::new();
     let mut repeats = BTreeSet::new();
     let mut strict_from = u64::MAX;
@@ -43,6 +45,11 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
             };
             if matches!(change, Change::Raise { level, .. } if level >= levels::DURABILITY) {
                 strict_from = strict_from.min(*index);
+            }
+            match change {
+                Change::Restore { .. } | Change::RestoreSnapshot { .. } => _ = restores.insert(*index),
+                Change::ContinueRestore { .. } => _ = restore_steps.insert(*index),
+                _ => {}
             }
             let Some(origin) = origin else { continue };
             if let Change::Changes { steps, .. } = &change
@@ -64,9 +71,14 @@ pub fn check(cluster: &Cluster, violations: &Violations) {
     }
     let max_in_flight = cluster.max_in_flight.load(Relaxed);
     for (first, second, (client, request)) in repeats {
-        // A request that was in flight when a directory was delegated is rejected, and is then retried.
-        let was_rejected =
-            delegation_grants.range(first.saturating_sub(max_in_flight)..first).next().is_some();
+        // A request that was in flight when a directory was delegated, or locked by a large restore, is
+        // rejected and then retried.
+        let was_overtaken_by = |records: &BTreeSet<u64>| {
+            records.range(first.saturating_sub(max_in_flight)..first).next().is_some()
+        };
+        let met_large_restore = (was_overtaken_by(&restores) || was_overtaken_by(&restore_steps))
+            && restore_steps.range(first..second).next().is_some();
+        let was_rejected = was_overtaken_by(&delegation_grants) || met_large_restore;
         let others: BTreeSet<&ClientId> =
             clients.range(first..second).map(|(_, other)| other).filter(|other| **other != client).collect();
         let is_remembered =
