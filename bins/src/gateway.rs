@@ -148,8 +148,7 @@ async fn serve(args: GatewayArgs, options: ClientOptions) -> Result<()> {
         Cluster::builder().options(options).identity(root())
     };
     let client = || with_window(WINDOW_BYTES);
-    // The gateway stages its copies, so only their final path tells whether to wait for the disks.
-    let cluster = client().connect().without_copy_waits();
+    let cluster = client().connect();
     let stale_client =
         args.stale.filter(|ms| *ms > 0).map(|ms| client().stale(Duration::from_millis(ms)).connect());
     let gateway_options =

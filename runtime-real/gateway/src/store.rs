@@ -93,6 +93,8 @@ pub(crate) struct Stored {
 
 impl Store {
     pub(crate) fn new(cluster: Cluster, root: &str, bucket_mode: u16, controls: &Controls) -> Store {
+        // The gateway stages its copies, so only their final path tells whether to wait for the disks.
+        let cluster = cluster.without_copy_waits();
         Store {
             keys: Arc::new(Keys::new(cluster.clone(), root)),
             buckets: Arc::new(Buckets::new(cluster.clone(), Root::new(root))),
@@ -100,7 +102,8 @@ impl Store {
             encryption: Requirement::new(cluster.clone()),
             bulk: controls
                 .bulk_client
-                .clone()
+                .as_ref()
+                .map(Cluster::without_copy_waits)
                 .map(|cluster| Arc::new(BulkClient { cluster, slots: Semaphore::new(BULK_UPLOADS) })),
             directories: Arc::default(),
             deletes: Arc::default(),

@@ -122,6 +122,13 @@ fn copy_of_a_scratch_file_is_on_disk_when_it_is_acknowledged() {
     assert_eq!(ann.call("PUT", "/team/scratch/b", &source, b"").status, 200);
     assert_eq!(ann.call("PUT", "/team/kept", &source, b"").status, 200);
     assert!(on_disk("/team/kept") >= 2);
+
+    cluster.put("/team/scratch/saved", &random_bytes(2, 3 << 20));
+    until("the source is only in memory", || on_disk("/team/scratch/saved") == 0);
+    cluster.cairn(&["snapshot", "create", "/team", "then"]).ok();
+    let source = [("x-amz-copy-source", "/team/.snapshot/then/scratch/saved")];
+    assert_eq!(ann.call("PUT", "/team/saved", &source, b"").status, 200);
+    assert!(on_disk("/team/saved") >= 2);
 }
 
 #[test]

@@ -217,13 +217,11 @@ pub(crate) async fn copy(store: &Store, req: S3Request<CopyObjectInput>) -> ApiR
                 .await?
         };
         user.apply_owner_acl(&copied, owner_bits(input.acl.as_ref())).await?;
-        // The copy shares chunks that are only in memory.
-        if status.pack_key.is_scratch() && !status.directory && !to.is_directory && !is_in_place {
-            match user.gateway.wait_until_on_disk(&to.path).await {
-                // Another client has deleted it since.
-                Err(ClientError::Master(MasterError::NotFound(_))) => {}
-                waited => waited.map_err(to_s3_error)?,
-            }
+        // The copy may share chunks that are only in memory.
+        if !status.directory && !to.is_directory && !is_in_place {
+            let mut copy = copied.clone();
+            copy.path.clone_from(&to.path);
+            user.gateway.wait_if_left_scratch(&status, &copy).await.map_err(to_s3_error)?;
         }
         let metadata = ObjectMetadata::of(&copied);
         let mut result = CopyObjectResult {
