@@ -192,6 +192,21 @@ impl ProgressCheck<'_> {
     }
 }
 
+/// Whether any chunk has the class `scratch`, or may have left it and still be in memory.
+pub(crate) fn may_have_data_in_memory(cx: &Context, cluster: &Cluster) -> bool {
+    let catalog = &cx.catalog;
+    let is_scratch = |id| catalog.chunk(id).is_some_and(|chunk| chunk.class == StorageClass::Scratch);
+    let has_unknown_media = || {
+        cluster.awaits_reports(cx)
+            && catalog.places().any(|(server, _)| cluster.servers.by_id(server).is_none())
+    };
+    catalog.has_classes()
+        && (catalog.counts().scratch_chunks > 0
+            || cluster.locations.has_volatile_volume()
+            || has_unknown_media()
+            || catalog.tails_after(None).any(|(_, tail)| is_scratch(tail)))
+}
+
 impl AwaitedTails {
     pub(super) fn on_class_set(&mut self, next_chunk: ChunkId) {
         self.before = Some(next_chunk);

@@ -5,6 +5,7 @@ mod class_map;
 use std::time::Duration;
 
 use cairn_core_types::error::{ClientError, MasterError};
+use cairn_core_types::id::FileId;
 use cairn_core_types::message::{FileStatus, MasterReply, MasterRequest, Replaces};
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +57,7 @@ impl Cluster {
     /// a snapshot or the trash, which keeps the class that it once had.
     #[doc(hidden)]
     pub async fn has_data_to_persist(&self, path: &str) -> Result<bool> {
-        let mut after = None;
+        let mut after = Some(FileId::FIRST_IF_IN_MEMORY);
         loop {
             let page = match self.class_progress(path, after).await {
                 Err(error) if leaves_nothing_to_await(&error) => return Ok(false),
@@ -123,30 +124,30 @@ impl Cluster {
         let targets_to_await = async move {
             let mut targets = Vec::new();
             for (from, to) in moves {
-                if self.may_be_scratch(parent(&from)).await {
-                    targets.push(to);
+                match self.origin_in(parent(&from)).await {
+                    Origin::Durable => {}
+                    origin => targets.push((origin, to)),
                 }
             }
-            targets
+            Ok(targets)
         };
         Box::pin(async move {
-            let (reply, targets) = tokio::join!(self.master(request), targets_to_await);
-            let reply = reply?;
-            for target in targets {
+            let (reply, targets) = tokio::try_join!(self.master(request), targets_to_await)?;
+            for (origin, target) in targets {
                 match self.stat(&target).await {
                     Err(error) if leaves_nothing_to_await(&error) => {}
-                    moved => self.wait_for_copy(Origin::Scratch, &moved?).await?,
+                    moved => self.wait_for_copy(origin, &moved?).await?,
                 }
             }
             Ok(reply)
         })
     }
 
-    async fn may_be_scratch(&self, directory: &str) -> bool {
+    async fn origin_in(&self, directory: &str) -> Origin {
         if self.waits_for_copies() {
-            self.stat(directory).await.ok().is_none_or(|status| status.pack_key.is_scratch())
+            self.stat(directory).await.map_or(Origin::Unknown, |status| Origin::of(&status))
         } else {
-            self.was_scratch(directory).await
+            self.recent_origin(directory).await
         }
     }
 }

@@ -77,14 +77,15 @@ impl IntoFuture for CreateFile {
         Box::pin(async move {
             let CreateFile { options: Options { cluster, path, mode, storage: options }, replace } = self;
             let request = ClientRequest::Create { path: path.clone(), replace, mode, options };
-            let (created, was_scratch) = tokio::join!(cluster.call(request), cluster.was_scratch(&path));
-            match created? {
+            let origin = async { Ok(cluster.recent_origin(&path).await) };
+            let (created, origin) = tokio::try_join!(cluster.call(request), origin)?;
+            match created {
                 ClientResponse::Created { handle, upload, .. } => Ok(FileWriter {
                     frame_length: cluster.tuning().frame_bytes.max(1) as usize,
                     cluster,
                     handle,
                     upload,
-                    scratch_path: was_scratch.then_some(path),
+                    scratch_path: (origin != Origin::Durable).then_some((origin, path)),
                     buffered: BytesMut::new(),
                     unsent: Bytes::new(),
                     in_flight: VecDeque::new(),
@@ -122,8 +123,8 @@ pub struct FileWriter {
     cluster: Cluster,
     handle: HandleId,
     upload: UploadId,
-    /// The path, if it had the class `scratch` when the upload began.
-    scratch_path: Option<String>,
+    /// The path, if it may have had the class `scratch` when the upload began.
+    scratch_path: Option<(Origin, String)>,
     buffered: BytesMut,
     /// The remainder of the last [`FileWriter::write_bytes`] call, for which there was no room yet. It is
     /// sent before any later data.
@@ -231,14 +232,14 @@ impl FileWriter {
     /// Closes the file. If its path has left `scratch` during the upload, the response waits for the disks.
     fn start_close(&self) -> PendingResponse {
         let closed = self.cluster.start(ClientRequest::Close { handle: self.handle });
-        let Some(path) = self.scratch_path.clone() else { return closed };
+        let Some((origin, path)) = self.scratch_path.clone() else { return closed };
         let cluster = self.cluster.clone();
         let (sender, receiver) = oneshot::channel();
         tokio::spawn(async move {
             let response = closed.await.unwrap_or(Err(ClientError::Closed));
             let waited = match &response {
                 Ok(ClientResponse::Status(status)) if !status.pack_key.is_scratch() => {
-                    cluster.wait_for_data(Origin::Scratch, &path).await
+                    cluster.wait_for_data(origin, &path).await
                 }
                 _ => Ok(()),
             };

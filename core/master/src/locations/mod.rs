@@ -492,6 +492,11 @@ impl Locations {
         self.is_memory_durable
     }
 
+    /// Returns whether there is a RAM volume whose replicas do not count as durable.
+    pub(crate) fn has_volatile_volume(&self) -> bool {
+        !self.is_memory_durable && self.media.values().any(|medium| *medium == Medium::Ram)
+    }
+
     /// Sets whether the cluster has only RAM volumes, and reindexes all chunks if that changed.
     pub(crate) fn set_memory_durable(&mut self, is_durable: bool) {
         if core::mem::replace(&mut self.is_memory_durable, is_durable) != is_durable {

@@ -7,6 +7,7 @@ use alloc::string::{String, ToString};
 use super::events::audit;
 use crate::access::JoinArgs;
 use crate::caller::{Caller, Parked, WaitFor};
+use crate::class_progress::may_have_data_in_memory;
 use crate::delegations::ChangesArgs;
 use crate::duties::LifecycleReport;
 use crate::gc::GcEnv;
@@ -25,10 +26,10 @@ use crate::{Master, MasterEffects, grants, space};
 use cairn_core_catalog::Catalog;
 use cairn_core_catalog::command::Change;
 use cairn_core_types::error::MasterError;
-use cairn_core_types::id::{Address, ClientId, TrashId};
+use cairn_core_types::id::{Address, ClientId, FileId, TrashId};
 use cairn_core_types::message::routed::{ChangeRequest, ComponentRequest, Routed, VerbatimRequest};
 use cairn_core_types::message::{
-    CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
+    ClassProgress, CompactionReport, CompactionTask, MasterReply, MasterRequest, StandbyAction,
 };
 use cairn_core_types::requests::Source;
 use cairn_core_types::time::UnixNs;
@@ -153,6 +154,12 @@ impl Master {
         wait_for: WaitFor,
         effects: &mut MasterEffects,
     ) {
+        // Clients ask this after every restore. It reads no file, so it need not wait for a locked tree.
+        if matches!(body, MasterRequest::CheckClass { after: Some(FileId::FIRST_IF_IN_MEMORY), .. })
+            && !may_have_data_in_memory(&self.cx, &self.cluster)
+        {
+            return self.respond(&caller, Ok(MasterReply::ClassProgress(ClassProgress::default())), effects);
+        }
         if let Err(error) = self.cx.catalog.check_read_against_restore(&body) {
             return self.respond(&caller, Err(error), effects);
         }

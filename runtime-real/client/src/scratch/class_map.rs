@@ -1,12 +1,15 @@
 //! Tells which paths have the class `scratch`, from the list of all storage classes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use cairn_core_client::{ClientRequest, ClientResponse};
 use cairn_core_types::error::{ClientError, MasterError};
-use cairn_core_types::message::{ClassStatus, StorageClass};
+use cairn_core_types::message::{ClassStatus, MasterReply, MasterRequest, StorageClass};
 use cairn_core_types::path::split_numbered;
+use futures_util::future::{BoxFuture, FutureExt, Shared};
 
+use super::Origin;
 use crate::{Cluster, Result};
 
 /// Calls that are too frequent for a request each notice a change of class after this time.
@@ -48,40 +51,48 @@ fn with_slash(path: &str) -> String {
     format!("{}/", path.trim_end_matches('/'))
 }
 
-/// The last map, and when it was requested.
-#[derive(Debug, Default)]
-pub(crate) struct KnownClasses(Mutex<Option<(ClassMap, Instant)>>);
+/// A request for the map that concurrent calls share. It yields `None` if it fails.
+type SharedMap = Shared<BoxFuture<'static, Option<ClassMap>>>;
 
-impl KnownClasses {
-    fn lock(&self) -> MutexGuard<'_, Option<(ClassMap, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+/// The last request, and when it was sent.
+#[derive(Debug, Default)]
+pub(crate) struct KnownClasses(Mutex<Option<(SharedMap, Instant)>>);
 
 impl Cluster {
     /// Requests the classes of the paths that this user can reach.
     #[doc(hidden)]
     pub async fn class_map(&self) -> Result<ClassMap> {
-        match self.classes().await {
-            // The master predates storage classes.
-            Err(ClientError::Master(MasterError::Protocol(_))) => Ok(ClassMap::new(&[])),
-            classes => Ok(ClassMap::new(&classes?)),
+        self.request_class_map().await
+    }
+
+    /// The future holds no handle, so storing it does not keep the client alive.
+    fn request_class_map(&self) -> impl Future<Output = Result<ClassMap>> + Send + use<> {
+        let response = self.start(ClientRequest::Master(MasterRequest::ListClasses { path: None }));
+        async move {
+            match response.await.unwrap_or(Err(ClientError::Closed)) {
+                Ok(ClientResponse::Master(MasterReply::Classes { classes })) => Ok(ClassMap::new(&classes)),
+                Ok(other) => unreachable!("unexpected response to ListClasses: {other:?}"),
+                // The master predates storage classes.
+                Err(ClientError::Master(MasterError::Protocol(_))) => Ok(ClassMap::new(&[])),
+                Err(error) => Err(error),
+            }
         }
     }
 
-    /// Whether `path` may have had the class `scratch` a moment ago. This rarely needs a request.
-    pub(crate) async fn was_scratch(&self, path: &str) -> bool {
-        let known = self.known_classes().lock().clone();
-        let map = match known {
-            Some((map, requested_at)) if requested_at.elapsed() < MAP_TTL => map,
-            _ => {
-                let requested_at = Instant::now();
-                // All handles share the map, so it must not depend on the user that this one acts as.
-                let Ok(map) = self.with_own_identity().class_map().await else { return true };
-                *self.known_classes().lock() = Some((map.clone(), requested_at));
-                map
-            }
-        };
-        map.may_be_scratch(path)
+    fn recent_class_map(&self) -> SharedMap {
+        let mut known = self.known_classes().0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(_, requested_at)| requested_at.elapsed() >= MAP_TTL);
+        // All handles share the map, so it must not depend on the user that this one acts as.
+        let request = || self.with_own_identity().request_class_map().map(Result::ok).boxed().shared();
+        known.get_or_insert_with(|| (request(), Instant::now())).0.clone()
+    }
+
+    /// Tells the class that `path` had a moment ago. This rarely needs a request.
+    pub(crate) async fn recent_origin(&self, path: &str) -> Origin {
+        match self.recent_class_map().await {
+            Some(map) if map.may_be_scratch(path) => Origin::Scratch,
+            Some(_) => Origin::Durable,
+            None => Origin::Unknown,
+        }
     }
 }

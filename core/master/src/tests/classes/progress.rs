@@ -53,6 +53,30 @@ fn progress_continues_after_its_cursor_and_starts_over_if_that_file_is_gone() {
 }
 
 #[test]
+fn search_for_data_in_memory_examines_files_only_if_the_cluster_can_have_some() {
+    let examined = |f: &mut Fixture| progress(f, Some(FileId::FIRST_IF_IN_MEMORY)).map(|page| page.bytes);
+    let mut f = Fixture::new("aa", config());
+    f.file("/a", 1, &[1]);
+    f.stop(2);
+    f.restart_master();
+    assert!(progress(&mut f, None).is_err());
+    assert_eq!(examined(&mut f), Ok(0));
+
+    let mut f = Fixture::new("aa", config());
+    f.rig.set_class("/", Some(StorageClass::Standard), 1);
+    f.file("/a", 1, &[1]);
+    assert_eq!(examined(&mut f), Ok(0));
+    f.change_volume(1, |disk| disk.medium = Some(Medium::Ram));
+    f.run(STEP);
+    assert_eq!(examined(&mut f), Ok(1));
+
+    let mut f = Fixture::new("aa", config());
+    f.rig.set_class("/", Some(StorageClass::Scratch), 1);
+    f.file("/a", 1, &[1]);
+    assert_eq!(examined(&mut f), Ok(1));
+}
+
+#[test]
 fn file_that_a_client_waits_for_is_scanned_first_and_queued_once() {
     let mut f = Fixture::new("aaa", MasterConfig { step_budget: 2, ..config() });
     f.rig.mkdir("/d").unwrap();
