@@ -11,7 +11,7 @@ use cairn_core::id::{ChunkId, FileId};
 use cairn_core::master::Master;
 use cairn_core::master::catalog::Catalog;
 use cairn_core::master::command::{Change, Command};
-use cairn_core::message::{Edit, FileStatus, QuotaLimits, StandbyAction};
+use cairn_core::message::{Edit, FileStatus, MasterRequest, QuotaLimits, StandbyAction};
 
 use crate::cluster::masters::{Records, replayable};
 use crate::cluster::{Cluster, Exemption, root};
@@ -37,6 +37,8 @@ struct LimitedDirectory {
     tails: Option<BTreeSet<ChunkId>>,
     /// What each holder of delegations has added beyond the limits.
     delegated: BTreeMap<FileId, [u64; 2]>,
+    /// What the steps of an unfinished restore have added.
+    restored: [i64; 2],
 }
 
 pub fn check(cluster: &Cluster, violations: &Violations) {
@@ -84,7 +86,13 @@ impl Replay {
             let is_live = |_: &_| catalog.stat_file(&root(), directory).is_ok();
             let Some(usage) = catalog.counters(directory).filter(is_live) else { continue };
             let used = [usage.bytes, usage.inodes()];
-            let new = || LimitedDirectory { limits, used, tails: None, delegated: BTreeMap::new() };
+            let new = || LimitedDirectory {
+                limits,
+                used,
+                tails: None,
+                delegated: BTreeMap::new(),
+                restored: [0; 2],
+            };
             let mut limited =
                 before.remove(&directory).filter(|known| known.limits == limits).unwrap_or_else(new);
             limited.advance(cluster, catalog, directory, used, &command.change, &open_tails).map_err(
@@ -123,6 +131,18 @@ impl LimitedDirectory {
         change: &Change,
         open_tails: &Tails,
     ) -> Result<(), String> {
+        if matches!(change, Change::ContinueRestore { .. }) {
+            // No request can see the usage between two steps, so all steps count as one change.
+            let is_hidden =
+                |path| catalog.check_read_against_restore(&MasterRequest::Usage { path }).is_err();
+            if catalog.path_of(directory).is_some_and(is_hidden) {
+                self.restored = [0, 1].map(|at| self.restored[at] + used[at] as i64 - self.used[at] as i64);
+                self.used = used;
+                return Ok(());
+            }
+            let restored = std::mem::take(&mut self.restored);
+            self.used = [0, 1].map(|at| self.used[at].saturating_add_signed(-restored[at]));
+        }
         let tail = |file: &FileStatus| catalog.tail(file.node).map(|(chunk, ..)| chunk);
         for (resource, limit) in [self.limits.bytes, self.limits.inodes].into_iter().enumerate() {
             let Some(limit) = limit else { continue };
