@@ -28,9 +28,20 @@ pub(crate) fn ending(file: &[u8]) -> Option<Ending> {
     let rest = file.get(valid_end..)?;
     let mut later_durable_ends = durable_ends(file, valid_end + 1).peekable();
     let is_holed = later_durable_ends.peek().is_some()
-        || record_length(rest).is_some_and(|record_length| record_length <= rest.len());
+        || record_length(rest).is_some_and(|record_length| record_length <= rest.len())
+        || is_valid_but_for_one_length_bit(file, valid_end);
     let was_durable = later_durable_ends.any(|durable_end| durable_end > valid_end as u64);
     (!was_durable).then_some(Ending { is_marked, is_holed })
+}
+
+fn is_valid_but_for_one_length_bit(file: &[u8], at: usize) -> bool {
+    (8..40).any(|bit| {
+        file.get(at + bit / 8).is_some() && {
+            let mut repaired = file.to_vec();
+            repaired[at + bit / 8] ^= 1 << (bit % 8);
+            record_end(&repaired, at).is_some()
+        }
+    })
 }
 
 /// Returns the offset up to which the file's batch headers declare it durable. Corruption before it is

@@ -119,7 +119,8 @@ impl Scan {
                 (Parsed::Incomplete, None) if !at_end => break,
                 (parsed @ (Parsed::Incomplete | Parsed::Invalid), None) => {
                     self.first_invalid_offset = Some(offset);
-                    self.end.holed = matches!(parsed, Parsed::Invalid);
+                    self.end.holed = matches!(parsed, Parsed::Invalid)
+                        || has_flipped_length(&self.buffer[position..], offset);
                     position += 1;
                 }
                 (Parsed::Record { op: OP_BATCH, payload }, Some(invalid_offset)) => {
@@ -183,11 +184,26 @@ fn maybe_batch_header(bytes: &[u8]) -> bool {
 }
 
 fn parse(bytes: &[u8], offset: u64) -> Parsed<'_> {
-    let Some(length) = bytes.get(1..5) else { return Parsed::Incomplete };
-    let length = u32::from_le_bytes([length[0], length[1], length[2], length[3]]) as usize;
+    let Some(length) = declared_length(bytes) else { return Parsed::Incomplete };
     if length > MAX_RECORD || (bytes[0] == OP_BATCH && !BATCH_HEADER_BYTES.contains(&length)) {
         return Parsed::Invalid;
     }
+    parse_with_length(bytes, offset, length)
+}
+
+/// Returns whether an incomplete record is valid once one bit of its length is cleared. It was then written
+/// whole, and may have been acknowledged.
+fn has_flipped_length(bytes: &[u8], offset: u64) -> bool {
+    let Some(length) = declared_length(bytes) else { return false };
+    let mut shorter = (0..u32::BITS).map(|bit| length & !(1 << bit)).filter(|shorter| *shorter < length);
+    shorter.any(|length| matches!(parse_with_length(bytes, offset, length), Parsed::Record { .. }))
+}
+
+fn declared_length(bytes: &[u8]) -> Option<usize> {
+    Some(u32::from_le_bytes(*bytes.get(1..)?.first_chunk()?) as usize)
+}
+
+fn parse_with_length(bytes: &[u8], offset: u64, length: usize) -> Parsed<'_> {
     let Some(record) = bytes.get(..length + RECORD_OVERHEAD) else { return Parsed::Incomplete };
     let payload = &record[5..5 + length];
     let crc =

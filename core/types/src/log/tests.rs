@@ -80,9 +80,7 @@ proptest! {
         } else {
             let end = end.unwrap();
             prop_assert!(end.torn > 0);
-            // A record that appears to extend past the end of the file looks like a process crash.
-            let length = end.valid_end + 1..end.valid_end + 5;
-            prop_assert!(end.holed || length.contains(&(HEADER_BYTES + at as u64)));
+            prop_assert!(end.holed);
         }
         prop_assert!(batches.concat().starts_with(&records));
     }
@@ -91,6 +89,19 @@ proptest! {
     fn no_bytes_make_the_scan_panic(file in proptest::collection::vec(any::<u8>(), 0..500), feed_bytes in 1_usize..100) {
         let _ = scan(&file, feed_bytes);
         let _ = FileHeader::decode(&file);
+    }
+}
+
+#[test]
+fn no_flipped_bit_in_the_last_batch_passes_for_a_process_crash() {
+    let mut batch = BatchWriter::new(HEADER_BYTES, HEADER_BYTES, 7);
+    batch.push(1, b"first");
+    batch.push(2, b"second");
+    let whole = batch.finish();
+    for bit in 0..whole.len() * 8 {
+        let mut file = whole.clone();
+        file[bit / 8] ^= 1 << (bit % 8);
+        assert!(scan(&file, 16).1.unwrap().holed, "bit {bit}");
     }
 }
 
